@@ -1,4 +1,7 @@
-//! Shows whether a download still is what restic has verified. The checksums are in a file next to it.
+//! Checks that a downloaded backup still is what restic has verified. The checksums are in a file next to the download.
+//!
+//! In all functions, `files` is the top directory of the download, opened as a root, so that `RootedPath::relative`
+//! gives the paths within it.
 
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,12 +18,14 @@ use crate::import::attributes;
 
 const FILE: &str = "checksums";
 
-/// Each is the exclusive or of a digest for each path, so that a file can be taken out without reading the others.
+/// Two checksums of a whole download. Each is the XOR of one digest per path, so a file can be taken out of it without
+/// reading the others.
 #[derive(Serialize, Deserialize)]
 struct Checksums {
-    /// It covers all that a restore copies.
+    /// Covers everything that a restore copies: the names, contents and attributes.
     contents: u128,
-    /// It covers the inode numbers and change times, which show any change that a program has made.
+    /// Covers the inode numbers, sizes and change times. These show any change that a program has made, but not
+    /// corruption on the disk.
     stamps: u128,
 }
 
@@ -49,12 +54,14 @@ pub(super) fn fingerprint(path: &RootedPath) -> Result<u128> {
     Ok(digest(format!("{all:?}").as_bytes()))
 }
 
+/// Returns a path's contribution to `Checksums::contents`.
 fn content(path: &RootedPath) -> Result<u128> {
     Ok(digest(
         format!("{:?}", (path.relative(), fingerprint(path)?)).as_bytes(),
     ))
 }
 
+/// Returns a path's contribution to `Checksums::stamps`.
 fn stamp(path: &RootedPath) -> Result<u128> {
     let found = path.metadata()?;
     Ok(digest(
@@ -72,6 +79,7 @@ fn stamp(path: &RootedPath) -> Result<u128> {
     ))
 }
 
+/// Returns the XOR of the digests of the top directory and of everything below it.
 fn sum(files: &RootedPath, each: fn(&RootedPath) -> Result<u128>) -> Result<u128> {
     let mut sum = each(files)?;
     walk(files, |path, _| each(path).map(|digest| sum ^= digest).map(|()| true))?;
@@ -86,7 +94,8 @@ fn read(files: &RootedPath) -> Result<Checksums> {
     Ok(serde_json::from_reader(location(files)?.open_file(OFlags::RDONLY)?)?)
 }
 
-/// A crash during this only costs another download.
+/// Stores `contents` together with newly computed stamps. This is not atomic, because a crash during it only costs
+/// another download.
 fn write(files: &RootedPath, contents: u128) -> Result<()> {
     let checksums = Checksums {
         contents,
@@ -97,17 +106,18 @@ fn write(files: &RootedPath, contents: u128) -> Result<()> {
     Ok(file.sync_all()?)
 }
 
-/// Records the checksums of files that restic has just verified. `files` is a root, as in the other functions.
+/// Records the checksums of the files that restic has just verified.
 pub(super) fn record(files: &RootedPath) -> Result<()> {
     write(files, sum(files, content)?)
 }
 
-/// Reads every byte.
+/// Returns true if the download matches both checksums. This reads every byte.
 pub(crate) fn is_intact(files: &RootedPath) -> bool {
     is_unchanged(files) && read(files).is_ok_and(|it| sum(files, content).ok() == Some(it.contents))
 }
 
-/// Reads no content, so it is enough only for files that this process has verified.
+/// Returns true if no program has changed the download. This reads no content, so it is enough only for files that this
+/// process has verified.
 pub(crate) fn is_unchanged(files: &RootedPath) -> bool {
     read(files).is_ok_and(|it| sum(files, stamp).ok() == Some(it.stamps))
 }
@@ -120,11 +130,12 @@ pub(crate) fn ensure_unchanged(files: &RootedPath) -> Result<()> {
     Ok(())
 }
 
-/// Takes files out of the download.
+/// Deletes files from the download, and updates its checksums.
 pub(super) fn remove(files: &RootedPath, paths: &[PathBuf]) -> Result<()> {
     if paths.is_empty() {
         return Ok(());
     }
+    // The stamps are computed again below, which would hide an earlier change.
     ensure_unchanged(files)?;
     let mut contents = read(files)?.contents;
     for path in paths.iter().map(|path| files.join(path)) {

@@ -1,4 +1,9 @@
-//! Takes the recordings that were purged or have expired since a backup out of its download.
+//! Keeps a restore from bringing back the recordings that were purged or have expired since the backup.
+//!
+//! A purge leaves a small record, a [`Deletion`], which names the recording by a digest of its path or of its
+//! *identity* (its birth time). The cluster, the archive and later backups have these records. When a backup is made,
+//! `write_lists` adds the records and the files' identities to it. In a restore, [`Filter`] collects the records and
+//! removes the files that they cover from the download.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -27,12 +32,16 @@ use crate::nodes::Nodes;
 use crate::restore::is_too_long;
 use crate::{escape, words};
 
-/// These two lists lie in a backup next to the server's settings.
+/// The name of the list with the path digest and the birth time of each file. It is in the backup's site directory,
+/// next to the server's settings (see `site`).
 const IDENTITIES: &str = "identities";
+/// The name of the list of deletion records, in the same directory.
 const RECORDS: &str = "deletions";
-/// A backup has only the oldest records of a cluster with an archive, which may predate that archive.
+/// The most records in the backup of a cluster that has an archive. The archive has the recent ones, so the backup
+/// takes the oldest, which may predate the archive.
 const RECORDS_WITH_ARCHIVE_MAX: usize = 100_000;
 
+/// Calls `each` with the path digest and the path of every regular file that a backup of this tree has.
 fn for_each_file(top: &RootedPath, mut each: impl FnMut(u128, &RootedPath) -> Result<()>) -> Result<()> {
     walk(top, |path, kind| {
         let is_saved = !is_too_long(path.relative());
@@ -43,7 +52,7 @@ fn for_each_file(top: &RootedPath, mut each: impl FnMut(u128, &RootedPath) -> Re
     })
 }
 
-/// The list gets its name only when it is complete.
+/// Writes a list into `directory` with `fill`. The file gets its name only when it is complete.
 pub(super) fn write_list(
     directory: &RootedPath,
     name: &str,
@@ -76,10 +85,12 @@ pub(super) fn write_lists(directory: &RootedPath, snapshot: &Path, config: &Conf
             Ok(())
         })
     })?;
+    // A failure to get the records is returned last, so that the backup still has the identities.
     records
 }
 
-/// Calls `each` for about `limit` of the oldest records. An older daemon has none.
+/// Calls `each` for about `limit` of the daemon's oldest records. A daemon of an older release has none. The inner
+/// error is that of `each`.
 async fn read_records(
     daemon: Channel,
     limit: usize,
@@ -117,13 +128,15 @@ fn fetch_list(repository: &Repository, backup: &Backup, work: &RootedPath, name:
         })
 }
 
-/// Returns the last element, and those 1, 3, 7 and so on before it. restic needs a minute to give up on a damaged backup.
+/// Returns the last element, and then those 1, 3, 7 and so on places before it. Callers try backups in this order and
+/// skip the others, because restic needs a minute to give up on each damaged one.
 pub(super) fn newest_then_sparser<T>(all: &[T]) -> impl Iterator<Item = &T> {
     (1_usize..)
         .zip(all.iter().rev())
         .filter_map(|(number, it)| number.is_power_of_two().then_some(it))
 }
 
+/// Calls `each` for the lines of a list in `work`, if that exists.
 fn read_list(work: &RootedPath, name: &str, mut each: impl FnMut(&str)) -> Result<()> {
     if work.join(name).find()?.is_some() {
         for line in BufReader::new(work.join(name).open_file(OFlags::RDONLY)?).lines() {
@@ -133,19 +146,23 @@ fn read_list(work: &RootedPath, name: &str, mut each: impl FnMut(&str)) -> Resul
     Ok(())
 }
 
+/// Finds the deleted recordings in a download. The `ask_*` methods match it against one source of records each, and
+/// `apply` then removes the files.
 pub(crate) struct Filter<'a> {
     download: &'a RootedPath,
     backup_unix_ms: u64,
-    /// By the digest of the path.
+    /// The downloaded files that no record has covered so far, by the digest of their paths.
     files: HashMap<u128, (PathBuf, Attributes)>,
-    /// The digests of each identity's paths, by its own digest.
+    /// Maps the digest of an identity to the digests of the paths that this recording has in the backup.
     identities: HashMap<u128, Vec<u128>>,
     work: &'a RootedPath,
+    /// The files that `apply` will remove.
     deleted: Vec<PathBuf>,
 }
 
 impl<'a> Filter<'a> {
-    /// `work` is the directory that contains the download.
+    /// Fetches the backup's list of identities, and scans the download. `work` is the directory that contains the
+    /// download.
     pub(crate) fn new(
         repository: &Repository,
         backup: &Backup,
@@ -161,7 +178,7 @@ impl<'a> Filter<'a> {
         Self::reopen(download, work, backup.made_unix_ms())
     }
 
-    /// Uses what `new` has left in `work`.
+    /// Like `new`, but uses the list that an earlier call of `new` has left in `work`.
     pub(crate) fn reopen(download: &'a RootedPath, work: &'a RootedPath, backup_unix_ms: u64) -> Result<Self> {
         let (mut files, mut identities) = (HashMap::new(), HashMap::<u128, Vec<u128>>::new());
         for_each_file(download, |digest, path| {
@@ -195,6 +212,8 @@ impl<'a> Filter<'a> {
         })
     }
 
+    /// Marks the files that a record covers for removal. The record's digest is that of an identity or of a path, so
+    /// both are tried.
     fn hear(&mut self, deletion: Deletion) {
         for path in self
             .identities
@@ -213,6 +232,7 @@ impl<'a> Filter<'a> {
         }
     }
 
+    /// Applies the records of the running cluster.
     pub(crate) fn ask_cluster(&mut self, socket: &Path) -> Result<()> {
         block_on(async {
             let daemon = Daemon::connect(socket.to_owned()).await?;
@@ -226,8 +246,10 @@ impl<'a> Filter<'a> {
         })
     }
 
-    /// Applies the records in the newest readable backup of the same file system. Returns the archives that it and
-    /// `backup` name, since one may have been added between them. With `without_archive`, it returns none.
+    /// Applies the records in the newest readable backup of the same file system.
+    ///
+    /// Returns the archives that the settings in that backup and in `backup` name, since one may have been added
+    /// between them. With `without_archive`, it returns none.
     pub(crate) fn ask_backups(
         &mut self,
         repository: &Repository,
@@ -270,7 +292,8 @@ impl<'a> Filter<'a> {
         Ok(archives)
     }
 
-    /// The archive may have moved, so it is enough that one of these answers.
+    /// Applies the records of each archive. It succeeds if one of them answers, because the others may be earlier
+    /// addresses of an archive that has moved.
     pub(crate) fn ask_archives(&mut self, archives: &[Archive]) -> Result<()> {
         archives
             .iter()
@@ -279,7 +302,8 @@ impl<'a> Filter<'a> {
             .unwrap_or(Ok(()))
     }
 
-    /// A server that lacks the file with the credentials takes them from the environment.
+    /// Applies the records of one archive. If this server lacks the credentials file, the credentials come from the
+    /// environment.
     fn ask_archive(&mut self, archive: &Archive) -> Result<()> {
         let origin = archive
             .credentials_file
@@ -301,7 +325,7 @@ impl<'a> Filter<'a> {
         })
     }
 
-    /// Returns a sentence if it has removed anything.
+    /// Removes the marked files from the download. Returns a sentence for the operator if there were any.
     pub(crate) fn apply(self) -> Result<Option<String>> {
         checksums::remove(self.download, &self.deleted)?;
         let count = words::count(self.deleted.len() as u64, "recording");

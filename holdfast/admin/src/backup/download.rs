@@ -1,4 +1,4 @@
-//! Downloads the selected part of a backup. It never changes the repository.
+//! Downloads the selected part of a backup into a work directory, and verifies it. It never changes the repository.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,22 +15,23 @@ use super::{Backup, Repository, SNAPSHOT, checksums, site};
 use crate::restore::{DATABASE_MARKERS, Extent, Rules, Selection, aside};
 use crate::{Observer, escape, words};
 
-/// The patterns that one run of restic gets, which keeps its command line short.
+/// The most patterns that one run of restic gets, which keeps its command line short.
 const PATTERNS_MAX: usize = 500;
 const DEFAULT_ACL: &str = "system.posix_acl_default";
 /// An ACL's version number without any entry.
 const EMPTY_ACL: [u8; 4] = [2, 0, 0, 0];
 
-/// What a selection takes from a backup.
+/// What a selection takes from a backup, according to the backup's list of files.
 #[derive(Default)]
 struct Survey {
-    /// Sockets do not count, because restic does not restore them.
+    /// The number of selected files other than directories. Sockets do not count, because restic does not restore them.
     files: u64,
     bytes: u64,
-    /// The largest trees that are selected entirely.
+    /// The paths that are selected entirely, but whose parent directories are not.
     tops: Vec<String>,
     /// The paths of `--only` and `--except` that the backup has.
     found: BTreeSet<String>,
+    /// The directories in the backup that are databases.
     databases: Vec<String>,
 }
 
@@ -61,6 +62,7 @@ impl Survey {
         }
     }
 
+    /// Fails if the selection names a path that does not exist, selects nothing, or selects only a part of a database.
     fn check(&self, selection: &Selection, mount: &RootedPath) -> Result<()> {
         if let Some(path) = selection.only.iter().find(|path| !self.found.contains(*path)) {
             bail!(
@@ -87,8 +89,10 @@ fn pattern(path: &str) -> String {
     format!("/{SNAPSHOT}/{}", literal(path))
 }
 
-/// Calls `each` for the entries of a backup. It fails if the backup has fewer than the job has counted in the snapshot.
+/// Calls `each` for the entries of a backup, and fails if the backup is not whole. That is so if restic has rewritten
+/// it, as in a repair, or if it has fewer entries than the job has counted in the snapshot.
 pub(super) fn ensure_whole(repository: &Repository, backup: &Backup, mut each: impl FnMut(Entry)) -> Result<()> {
+    // A repair gives the backup another tree, but keeps the tag with the id of the tree that the job saved.
     let saved_tree = backup.tags.iter().find_map(|tag| tag.strip_prefix(TREE));
     if let Some(tree) = saved_tree.filter(|it| backup.original.is_some() && !backup.tree.starts_with(it)) {
         bail!(
@@ -112,7 +116,8 @@ pub(super) fn ensure_whole(repository: &Repository, backup: &Backup, mut each: i
     Ok(())
 }
 
-/// Downloads into `work`, a directory for this purpose alone, and returns the top of the backup's files as a root.
+/// Downloads the selected files into `work`, and returns their top directory, opened as a root. Everything else in
+/// `work` is deleted.
 ///
 /// A finished download of the same selection is reused if it is intact.
 pub fn download(
@@ -126,7 +131,7 @@ pub fn download(
     download_with_empty(repository, backup, rules, &[], mount, work, observer)
 }
 
-/// Like `download`, but the excepted directories that `empty` names are there without their contents.
+/// Like `download`, but the directories in `empty`, which the selection excludes, are created without their contents.
 pub(super) fn download_with_empty(
     repository: &Repository,
     backup: &Backup,
@@ -147,6 +152,7 @@ pub(super) fn download_with_empty(
     fetched.with_context(|| format!("downloading to {}", escape::path(work.path())))
 }
 
+/// Runs restic to download the files, unless an intact download exists. Returns their top directory, opened as a root.
 fn fetch(
     repository: &Repository,
     backup: &Backup,
@@ -163,6 +169,8 @@ fn fetch(
         meta.uid() == 0 && meta.mode() & 0o777 == 0o700,
         "other users have access to it; choose another --work-dir"
     );
+
+    // A finished download is named after its backup and its selection. Reuse it if it is intact.
     let finished = work.join(match selection.is_everything() {
         true => backup.id.clone(),
         false => format!(
@@ -178,6 +186,8 @@ fn fetch(
         }
         observer.note("It has changed, so it is not used.");
     }
+
+    // Otherwise start from an empty directory. Setting an empty ACL shows whether its file system supports ACLs.
     if work.node()?.set_attribute(DEFAULT_ACL, &EMPTY_ACL).is_err() {
         observer.note("WARNING: the download's file system has no ACLs, so any in the backup are lost.");
     }
@@ -192,7 +202,7 @@ fn fetch(
         escape::path(work.path())
     ));
 
-    // restic takes either includes or excludes.
+    // restic takes either includes or excludes. Only includes can be spread over several runs.
     let (option, paths) = match selection.only.is_empty() {
         true => ("--exclude", Selection::patterns(&selection.except)),
         false => ("--include", survey.tops.clone()),
@@ -205,7 +215,8 @@ fn fetch(
     let pattern = |path: &String| pattern(path) + if empty.contains(path) { "/*" } else { "" };
     let top = partial.join(SNAPSHOT);
     for paths in runs {
-        // restic sets these ACLs again when it has written the files below them.
+        // The new files must not inherit a default ACL from an earlier run. restic sets these ACLs again when it has
+        // written the files below them.
         for parent in BTreeSet::from_iter(paths.iter().flat_map(|path| Path::new(path).ancestors().skip(1))) {
             remove_default_acl(&top.join(parent))?;
         }
@@ -216,7 +227,7 @@ fn fetch(
                 .arg("--target")
                 .arg(partial.path_for_child())
                 .output_to(Output::Discarded);
-            // Damage in the server's settings must not cost the data.
+            // The server's settings are left out, so that damage in them does not make the download of the data fail.
             restore.args(
                 selection
                     .only
@@ -225,6 +236,7 @@ fn fetch(
             );
             repository.finish(restore.args(paths.iter().flat_map(|path| [option.to_owned(), pattern(path)])))
         };
+        // If the backup has extended attributes that may not fit here, try once more without the users' ones.
         restore(&[]).or_else(|error| {
             if !backup.has(LARGE_ATTRIBUTES) || restore(&["--exclude-xattr=user.*"]).is_err() {
                 return Err(error);
@@ -235,7 +247,9 @@ fn fetch(
             Ok(())
         })?;
     }
-    // A file that restic has left out would count as newer than the backup, and be set aside.
+
+    // Make sure that restic has left out no file. The mount's file at that path would count as newer than the backup,
+    // and be set aside.
     let (files, _) = aside::measure(&top)?;
     ensure!(
         files == survey.files,
@@ -243,14 +257,15 @@ fn fetch(
          --except",
         survey.files
     );
-    // After a power failure, the final name must not lead to incomplete files.
+
+    // Sync before the rename, so that the final name never leads to incomplete files after a power failure.
     rustix::fs::syncfs(top.open_directory()?)?;
     top.rename(&finished, RenameFlags::NOREPLACE)?;
     let files = finished.to_root()?;
     checksums::record(&files).map(|()| files)
 }
 
-/// The files that restic writes into the directory would inherit it.
+/// Removes a directory's default ACL, which the files that restic writes into it would inherit.
 fn remove_default_acl(directory: &RootedPath) -> Result<()> {
     if directory.metadata().is_ok()
         && directory
@@ -264,6 +279,7 @@ fn remove_default_acl(directory: &RootedPath) -> Result<()> {
     Ok(())
 }
 
+/// Fails unless the directory's file system has `needed` bytes free.
 pub fn check_room(directory: &RootedPath, needed: u64) -> Result<()> {
     let space = rustix::fs::fstatvfs(directory.open_directory()?)?;
     let free = space.f_bavail * space.f_frsize;

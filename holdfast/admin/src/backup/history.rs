@@ -1,4 +1,8 @@
-//! What the cluster remembers of its backups, because a repository cannot tell what it has lost or that it was replaced.
+//! What the cluster remembers of its backups, because a repository cannot tell that it has lost a backup or has been
+//! replaced.
+//!
+//! This record is in the *register*, the values that the nodes share outside the log (see `state`). It knows a backup
+//! by the sequence number in its `number=` tag.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,8 +17,9 @@ use super::{Backup, Repository};
 use crate::Observer;
 use crate::clock::Clock;
 
-/// The register travels with every status, so its lists are short.
+/// The most entries in `History::replaced`. The lists are short, because the register is sent with every status.
 const REPLACED_MAX: usize = 4;
+/// The most backups that are kept by name in `History::needed`.
 const KEPT_MAX: usize = 50;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -22,11 +27,13 @@ const KEPT_MAX: usize = 50;
 pub(super) struct History {
     /// The id of the repository that has the last backup.
     repository: String,
-    /// The numbers of the last backup and of those that were kept by name then. No rule removes these.
+    /// The numbers of the last backup, and of those that were kept by name at that time. No prune removes these, so the
+    /// repository must still have them at the next backup.
     needed: BTreeSet<u64>,
     /// The ids of the repositories that `holdfast backup setup` has replaced, the latest first.
     replaced: Vec<String>,
-    /// No tag has been changed since that setup, so the repository may be append-only.
+    /// True if no tag has been changed since `holdfast backup setup`, so it is not known yet whether the repository is
+    /// append-only.
     pub(super) is_untried: bool,
 }
 
@@ -39,7 +46,8 @@ impl History {
         self.needed.last().copied().unwrap_or(0)
     }
 
-    /// Notes a new backup among `all`. If a needed one has gone, that counts as a failed check.
+    /// Records the new backup `saved`. `all` are the host's backups in the repository with this `id`. If a needed
+    /// backup is not among them, that is reported as a failed check.
     pub(super) fn note_backup(
         records: &Records<'_>,
         id: String,
@@ -69,6 +77,7 @@ impl History {
             .collect();
         records.write(&Self {
             repository: id,
+            // A backup has an `original` once its tags have been changed.
             is_untried: history.is_untried && saved.original.is_none(),
             ..history
         })
@@ -89,7 +98,7 @@ pub(crate) fn note_setup(repository: &Repository, socket: &Path) -> Result<()> {
 
 /// Fails if this node's settings still name a replaced repository, as on a machine that was restored from an image.
 pub fn check_current(repository: &Repository, socket: &Path, settings: &Path) -> Result<()> {
-    // The backup itself reports a daemon or a repository that does not answer.
+    // Errors are ignored here, because the backup itself reports a daemon or a repository that does not answer.
     let History { replaced, .. } = Records::new(socket, repository, settings).read().unwrap_or_default();
     ensure!(
         replaced.is_empty() || !repository.id().is_ok_and(|id| replaced.contains(&id)),

@@ -1,4 +1,7 @@
-//! The list of legal holds and retention times in a backup.
+//! Saves the recordings' legal holds and retention times in a backup, and gives them to the cluster in a restore.
+//!
+//! The cluster keeps both in its metadata, which a backup of the files does not have. Each backup therefore gets a list
+//! of them in its site directory (see `site`). `holdfast_recordings::carried` is the cluster's side of this.
 
 use std::collections::{BTreeSet, HashSet};
 use std::ffi::OsStr;
@@ -33,14 +36,15 @@ const LIST_BYTES_MAX: usize = 2 << 30;
 const IMPORTED_WITHIN: Duration = Duration::from_secs(600);
 const SHOWN_MAX: usize = 20;
 
-/// Writes the list into `directory`, unless the active node is of an older release.
+/// Fetches the list from the active node and writes it into `directory`. An active node of an older release has no
+/// list, and then nothing is written.
 pub(super) fn write(directory: &RootedPath, config: &Config) -> Result<()> {
     let request = async |to| {
         let mut parts = match HoldsClient::new(to).export(ExportRequest {}).await {
             Err(status) if status.code() == Code::Unimplemented => return Ok(None),
             answer => answer?.into_inner(),
         };
-        // Protobuf decodes several messages in a row as one.
+        // Protobuf decodes concatenated messages as one, so the parts are simply appended.
         let mut list = Vec::new();
         while let Some(part) = parts.message().await? {
             list.extend(part.encode_to_vec());
@@ -53,21 +57,23 @@ pub(super) fn write(directory: &RootedPath, config: &Config) -> Result<()> {
     })
 }
 
+/// Reads the list of a backup. It fails if the backup has none although its cluster may have had holds.
 fn read(repository: &Repository, backup: &Backup) -> Result<CarriedList> {
     if let Some(mut dump) = site::dump(repository, backup, LIST)? {
         let list = dump.output_to(Output::Returned(LIST_BYTES_MAX)).capture()?.success()?;
         return Ok(CarriedList::decode(&list[..])?);
     }
-    // A hold needs an archive.
+    // A hold needs an archive, so a cluster without one had no holds.
     let site = Site::of(repository, backup)?.context("the backup has no settings")?;
     ensure!(site.config()?.recordings.archive.is_none(), "the backup has no list");
     Ok(CarriedList::default())
 }
 
-/// The holds and times of a backup, together with those of the newest backup of its file system.
+/// The holds and times of a backup, together with those of the newest readable backup of its file system.
 pub(crate) struct Holds(CarriedList);
 
 impl Holds {
+    /// Reads the lists. If a hold may be missing because a list cannot be read, `may_lack_some` returns true.
     pub(crate) fn of(repository: &Repository, backup: &Backup) -> Result<Self> {
         let unknown = || CarriedList {
             may_lack_holds: true,
@@ -86,7 +92,7 @@ impl Holds {
                 break;
             }
         }
-        // The unreadable one may be the newest.
+        // A backup whose record cannot be read may be the newest.
         all.may_lack_holds |= repository.has_unreadable_backup()?;
         Ok(Self(all))
     }
@@ -114,9 +120,13 @@ impl Holds {
             .collect()
     }
 
-    /// Gives the cluster the holds, and the times of the downloaded `files`. Returns true if its expiry now waits for the
-    /// operator. `archive_unix_ms` is as `backup_unix_ms` in the request, or `None` if the cluster itself has the holds.
+    /// Gives the cluster the holds, and the times of the downloaded `files`. Returns true if holds may be missing, so
+    /// that no recording expires until the operator confirms that.
+    ///
+    /// `archive_unix_ms` is `None` if the backup is of this file system, which still has its holds. Otherwise it is the
+    /// time of the backup: an archive with a copy from before then can supply missing holds. With 0, no archive counts.
     pub(crate) fn apply(self, socket: &Path, files: &RootedPath, archive_unix_ms: Option<u64>) -> Result<bool> {
+        // Send only the times that can belong to a downloaded file.
         let (mut list, mut modified) = (self.0, HashSet::new());
         walk(files, |path, _| {
             let found = path.metadata()?;
@@ -125,7 +135,8 @@ impl Holds {
         })?;
         list.times
             .retain(|it| modified.contains(&(it.mtime_s, it.mtime_ns.into())));
-        // The backup may have another content of a held recording, such as the first half of the call.
+        // The backup may have another content of a held recording, such as the first half of the call. A hold applies
+        // to a hash, so that content gets a hold of its own.
         for hold in list.holds.clone() {
             let hash = hash_file(&files.join(OsStr::from_bytes(&hold.path)))
                 .ok()

@@ -1,4 +1,5 @@
-//! Walks a tree as a backup sees it, and finds what restic could not restore.
+//! Walks a snapshot before it is backed up. It counts the entries, and finds what restic could not restore: very long
+//! paths, some symbolic links, and large extended attributes.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -16,15 +17,18 @@ use crate::escape;
 use crate::import::attributes;
 use crate::restore::is_too_long;
 
-/// restic 0.14 saves three bytes for each one of a link's target that is not UTF-8, and the kernel takes no more than this.
+/// The longest target of a symbolic link that the kernel accepts. A shorter one can exceed this in a backup, because
+/// restic 0.14 saves three bytes for each byte that is not UTF-8.
 const TARGET_BYTES_MAX: usize = 4095;
-/// Each link that is left out lengthens restic's command line.
+/// The most links that are left out, because each lengthens restic's command line.
 const LINKS_MAX: usize = 200;
-/// A download may go to ext4, which has one block for all extended attributes of a file.
+/// The size of a file's extended attributes that a download can be relied on to keep. It may go to ext4, which has one
+/// block for all of them.
 const ATTRIBUTE_BYTES_MAX: usize = 4000;
+/// The bytes that each attribute is counted with in addition to its name and value.
 const ATTRIBUTE_OVERHEAD: usize = 24;
 
-/// Calls `each` for everything below a root, and enters the directories for which it returns true.
+/// Calls `each` for everything below `top`, and enters the directories for which it returns true.
 pub(super) fn walk(top: &RootedPath, mut each: impl FnMut(&RootedPath, FileType) -> Result<bool>) -> Result<()> {
     let mut pending = vec![top.clone()];
     while let Some(directory) = pending.pop() {
@@ -39,18 +43,20 @@ pub(super) fn walk(top: &RootedPath, mut each: impl FnMut(&RootedPath, FileType)
     Ok(())
 }
 
-/// What a backup leaves out so that it has no path that is too long. One pattern covers it, however many there are.
+/// The part of the tree that a backup leaves out, so that it has no path that is too long: everything below `directory`
+/// that has at least `depth` components. One pattern covers that, however many such paths there are.
 #[derive(Debug, PartialEq)]
 struct LeftOut {
-    /// A directory above all those paths.
+    /// A directory above all paths that are too long.
     directory: PathBuf,
-    /// The number of names in the shortest of them.
+    /// The number of components in the shallowest of those paths.
     depth: usize,
 }
 
 impl LeftOut {
+    /// Widens the part that is left out so that it covers this path too.
     fn add(earlier: Option<Self>, path: &Path) -> Self {
-        /// This keeps the directory short enough for a message.
+        /// The most components of `directory`, which keeps it short enough for a message.
         const NAMES_MAX: usize = 8;
         let Self { directory, depth } = earlier.unwrap_or(Self {
             directory: path.into(),
@@ -71,6 +77,7 @@ impl LeftOut {
         path.starts_with(&self.directory) && path.iter().count() >= self.depth
     }
 
+    /// Returns how many levels below `directory` the omission begins.
     fn levels(&self) -> usize {
         self.depth - self.directory.iter().count()
     }
@@ -87,13 +94,15 @@ impl LeftOut {
     }
 }
 
+/// What the walk of a snapshot has found.
 pub(super) struct Inventory {
     left_out: Option<LeftOut>,
-    /// The symbolic links whose targets would be too long.
+    /// The symbolic links that are left out, because their targets would be too long.
     links: BTreeSet<PathBuf>,
     /// One of the files whose extended attributes are too large.
     pub(super) overloaded: Option<PathBuf>,
-    /// The files and directories that a whole backup has below its top. restic ignores sockets.
+    /// The number of files and directories that a whole backup has below its top. Sockets do not count, because restic
+    /// ignores them.
     pub(super) entries: u64,
 }
 
@@ -117,6 +126,9 @@ impl Inventory {
             })?;
             anyhow::Ok(entries)
         };
+
+        // The first walk finds the paths that are too long. The pattern that leaves them out may cover others too, so
+        // the entries are then counted again.
         let mut left_out = None;
         let mut entries = count(&mut |path| {
             if is_too_long(path) {
@@ -147,6 +159,7 @@ impl Inventory {
             .chain(self.links.iter().map(exactly))
     }
 
+    /// Describes one thing that the backup will lack, if there is any.
     pub(super) fn lacks(&self) -> Option<String> {
         let link = |path| {
             format!(
@@ -166,7 +179,8 @@ impl Inventory {
     }
 }
 
-/// restic reports a file that cannot be read.
+/// Returns true if a download may lose the file's extended attributes. An error is ignored, because restic reports a
+/// file that cannot be read.
 fn has_large_attributes(path: &RootedPath) -> bool {
     let all = path.node().and_then(|node| attributes::all(&node)).unwrap_or_default();
     all.iter()

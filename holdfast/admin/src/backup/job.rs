@@ -1,8 +1,12 @@
-//! Saves a backup, and releases one that is kept.
+//! Makes a backup of a snapshot with restic, and releases a backup that is kept by name.
 //!
-//! restic also saves a backup from which unreadable files are missing. A backup is therefore tagged `incomplete` until
-//! restic has succeeded. An append-only repository would keep both records, and its server's expiry could choose the
-//! wrong one. There a backup is `complete` from the start, and a further tag lets a restore see whether that is true.
+//! restic also saves a backup from which unreadable files are missing, so tags say which backups are complete. Changing
+//! a backup's tags makes restic write a new record of it, with another id, and remove the old one. There are two ways:
+//!
+//! - Normally a backup is tagged `incomplete`, and becomes `complete` once restic has succeeded.
+//! - An append-only repository would keep both records, and the pruning on its server could choose the wrong one. There
+//!   a backup is `complete` from the start. The tag `entries=` lets a restore check that by counting its files. This
+//!   way is also used for the first backup in a repository, and while a lock could prevent a change of tags.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -32,7 +36,7 @@ pub struct Source<'a> {
     pub path: &'a Path,
     pub cluster: &'a str,
     pub node: &'a str,
-    /// It is 0 if the daemon is of an older release.
+    /// The creation time of the file system, or 0 if the daemon is of an older release.
     pub file_system_created_ns: u64,
 }
 
@@ -48,9 +52,11 @@ pub fn check_name(repository: &Repository, host: &str, name: &str) -> Result<()>
     Ok(())
 }
 
+/// One run of the backup job.
 pub struct Job<'a> {
     pub repository: &'a Repository,
     pub source: &'a Source<'a>,
+    /// The name under which the backup is kept, which exempts it from pruning.
     pub keep: Option<&'a str>,
     /// Further options for `restic backup`.
     pub options: &'a [OsString],
@@ -65,9 +71,12 @@ fn is_append_only(repository: &Repository, records: &Records<'_>) -> Result<bool
 }
 
 impl Job<'_> {
-    /// Backs the snapshot up, and returns the backup as the repository lists it. `settings` is the job's file.
+    /// Backs the snapshot up, and returns the backup as the repository lists it. `settings` is the path of the job's
+    /// `backup.env`.
     pub fn run(&self, socket: &Path, settings: &Path) -> Result<Backup> {
         let (repository, records) = (self.repository, Records::new(socket, self.repository, settings));
+
+        // Write the server's settings for the backup, and leave out what restic could not restore.
         let site = SiteFiles::write(self.source.path, socket, self.observer)
             .context("describing the server for the backup")?;
         let inventory = Inventory::of(&RootedPath::open_root(self.source.path)?).context("reading the snapshot")?;
@@ -84,18 +93,24 @@ impl Job<'_> {
         if let Some(lacks) = inventory.lacks() {
             self.observer.note(&format!("Warning: this backup lacks {lacks}."));
         }
+
+        // Choose between the two ways of tagging, and make the backup.
         let (id, history) = (repository.id()?, records.read::<History>()?);
         let was_append_only = records.read::<AppendOnly>()?.0.as_ref() == Some(&id);
-        // Newer restic releases cannot change a tag beside any lock, and that of a dead node lasts half an hour.
+        // Newer restic releases cannot change a tag while any lock exists, and a dead node's lock lasts half an hour.
         let can_retag = !was_append_only && repository.list("locks")?.is_empty();
         let entries = (!can_retag || history.is_untried).then_some(inventory.entries);
         let (mut saved, mut all) = self.save(&arguments, entries, history.last_number())?;
         if history.is_untried && can_retag {
-            // This shows whether the repository is append-only. If so, both of the records that it keeps are complete.
+            // Changing a tag shows whether a new repository is append-only. If it is, both of the records that it keeps
+            // are `complete`.
             let tags = [&saved.tags[..], &[saved.tree_tag()]].concat();
             (saved, all) = retag(repository, &saved, &tags, self.observer)?;
         }
         History::note_backup(&records, id.clone(), &saved, &all, self.observer)?;
+
+        // The repository is append-only if it still has the record from before the change of tags, and refuses to
+        // remove it.
         let twin = all.iter().find(|it| Some(&it.id) == saved.original.as_ref());
         let is_append_only = twin.map_or(Ok(was_append_only), |it| prune::is_refused(repository, &it.id))?;
         if !was_append_only {
@@ -110,6 +125,8 @@ impl Job<'_> {
  self.source.file_system_created_ns,                kept.unwrap_or_default()
             ));
         }
+
+        // Record what the status should report about this backup.
         let own = all.iter().filter(|it| it.file_system() == saved.file_system());
         let misdated = own.filter(|it| it.is_in_future(now())).max_by_key(|it| it.time);
         let lacks = inventory.lacks().or(site.lacks.clone());
@@ -120,7 +137,7 @@ impl Job<'_> {
         Ok(saved)
     }
 
-    /// Returns the option that leaves out what a pattern matches from the top of the snapshot, and nowhere else.
+    /// Returns the option that excludes what a pattern matches at the top of the snapshot, and nowhere else.
     fn exclusion(&self, pattern: OsString) -> Result<OsString> {
         let top = std::fs::canonicalize(self.source.path).context("the snapshot has ended")?;
         Ok(OsString::from_iter([
@@ -129,7 +146,10 @@ impl Job<'_> {
         ]))
     }
 
-    /// Returns the new backup, and all of this host. With the number of the snapshot's `entries`, it is complete from the start.
+    /// Runs `restic backup`. Returns the new backup, and all backups of this host.
+    ///
+    /// If the number of the snapshot's `entries` is given, the backup is tagged `complete` from the start. Its sequence
+    /// number is higher than `last_number` and than all in the repository.
     pub(crate) fn save(
         &self,
         arguments: &[OsString],
@@ -139,6 +159,8 @@ impl Job<'_> {
         let (repository, source) = (self.repository, self.source);
         locks::wait(repository, Need::SharedAccess, self.observer)?;
         let before = repository.all(source.cluster)?;
+
+        // Prepare both sets of tags.
         let number = before
             .iter()
             .filter_map(|it| it.tagged(NUMBER))
@@ -159,6 +181,7 @@ impl Job<'_> {
             .into_iter()
             .map(OsString::from);
         let options = Vec::from_iter(configured.chain(self.options.iter().cloned()));
+        // If the operator's options exclude files, the backup has fewer entries than were counted.
         let excludes = |option: &OsString| {
             ["-e", "--exclude", "--iexclude"]
                 .iter()
@@ -171,7 +194,7 @@ impl Job<'_> {
         );
         let tags = if entries.is_some() { &complete } else { &incomplete };
 
-        // The backup names the directory from outside, because that also saves the owner and mode of the directory itself.
+        // restic runs in the snapshot's parent, because it then also saves the owner and mode of the top directory.
         // With the cluster's name as the host, it builds on the previous backup, whichever node made that.
         let mut backup = repository.restic(&["backup", "--host", source.cluster, "--tag", &tags.join(",")]);
         backup
@@ -182,12 +205,15 @@ impl Job<'_> {
         let outcome = repository
             .finish(backup.current_dir(source.path.join("..")))
             .and_then(|()| {
+                // A snapshot can end early. The backup counts only if the snapshot is still readable afterwards.
                 let first = source
                     .path
                     .read_dir()
                     .and_then(|mut entries| entries.next().transpose());
                 first.map(drop).context("the snapshot has ended")
             });
+
+        // restic's exit code is not trusted: the new backup must be found in the repository.
         let before = HashSet::<_>::from_iter(before.iter().map(|it| &it.id));
         let find_new = || {
             let all = repository.all(source.cluster)?;
@@ -207,6 +233,8 @@ impl Job<'_> {
             complete.push(saved.tree_tag());
             return retag(repository, &saved, &complete, self.observer).context("marking the backup as complete");
         }
+
+        // The backup is tagged `complete` already, so that must be withdrawn if restic has failed or saved too little.
         let found = match find_new() {
             Ok(found) => found,
             Err(error) => return outcome.and(Err(error)),
@@ -220,21 +248,22 @@ impl Job<'_> {
     }
 }
 
-/// Replaces a backup's tags, which gives it another id. Returns it, and all backups of its host.
+/// Replaces a backup's tags, which gives it another id. Returns the changed backup, and all backups of its host.
 fn retag(
     repository: &Repository,
     backup: &Backup,
     tags: &[String],
     observer: &dyn Observer,
 ) -> Result<(Backup, Vec<Backup>)> {
-    // The lock of a node that has just died would block an exclusive lock. Tagging needs none, because it saves a new
-    // record before it removes the old one. Newer restic releases lock anyway.
+    // This runs without a lock, because the lock of a node that has just died would block an exclusive one. That is
+    // safe, because restic saves the new record before it removes the old one. Newer restic releases lock anyway, and
+    // then this waits for the other locks to go.
     let tag = || repository.finish(&mut repository.reader(&["tag", "--set", &tags.join(","), &backup.id]));
     tag().or_else(|error| match error.downcast_ref().map(Failed::code) {
         Some(LOCKED) => locks::wait(repository, Need::ExclusiveAccess, observer).and_then(|()| tag()),
         _ => Err(error),
     })?;
-    // restic only warns if it cannot save the new record, or remove the old one.
+    // restic only warns if it cannot save the new record or remove the old one, so the result is checked.
     let all = repository.all(&backup.hostname)?;
     let found = all
         .iter()
@@ -244,7 +273,8 @@ fn retag(
     Ok((found.clone(), all))
 }
 
-/// Fails if the repository is known to be append-only, where a release would only add a twin.
+/// Fails if the repository is known to be append-only. A release would only add a second record there, and the one with
+/// the tag `keep=` would stay.
 pub fn check_releasable(repository: &Repository, name: &str, socket: &Path, settings: &Path) -> Result<()> {
     ensure!(
         !is_append_only(repository, &Records::new(socket, repository, settings))?,
@@ -253,7 +283,7 @@ pub fn check_releasable(repository: &Repository, name: &str, socket: &Path, sett
     Ok(())
 }
 
-/// Makes a kept backup an ordinary one, and returns it.
+/// Makes a backup that is kept by name an ordinary one, which can expire, and returns it.
 pub fn release(repository: &Repository, host: &str, name: &str) -> Result<Backup> {
     let is_kept = |backup: &Backup| backup.kept_as() == Some(name);
     let kept = repository.all(host)?.into_iter().find(is_kept);

@@ -1,8 +1,10 @@
-//! Waits for restic's locks, and removes those of dead processes.
+//! Waits for restic's locks in the repository, and removes those of dead processes.
 //!
-//! `restic unlock` removes a lock that is half an hour old by the clocks, or that has this host's name and no process
-//! here. A wrong clock or a second host of that name would cost a live process its lock. A live lock gets a new id every
-//! five minutes, so such a lock is watched for longer first. Only the shared lock of a backup on this host is not.
+//! `restic unlock` removes every lock that looks dead: one that is half an hour old by the clocks, or one that has this
+//! host's name and no process here. With a wrong clock, or a second host of the same name, it would remove the lock of
+//! a live process. A live process renews its lock under a new id every five minutes, so a lock that looks dead is first
+//! watched for longer than that. The exception is a recent shared lock with this host's name, which is what a backup on
+//! this host leaves.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,10 +18,12 @@ use super::origin::{now, rfc3339};
 use crate::{Observer, escape};
 
 const PAUSE: Duration = Duration::from_secs(15);
-/// These count pauses: an hour, and six minutes.
+/// The longest wait, in pauses, which is an hour.
 const PAUSES_MAX: u32 = 240;
+/// A lock that has kept its id for this many pauses, which is six minutes, is dead.
 const PAUSES_UNTIL_DEAD: u32 = 24;
-/// restic's limit is 30 minutes. A lock must not pass that between a look and the removal.
+/// The age at which a lock looks dead. restic's own limit is 30 minutes. The margin keeps a lock from passing that
+/// limit between being read here and `restic unlock`.
 const OLD_AFTER: SignedDuration = SignedDuration::from_mins(29);
 
 #[derive(Deserialize)]
@@ -28,17 +32,19 @@ struct Lock {
     time: Timestamp,
     exclusive: bool,
     hostname: String,
-    /// The pauses for which it has kept its id.
+    /// The number of pauses for which the lock has kept its id.
     #[serde(skip)]
     watched: u32,
 }
 
+/// Whether to run `restic unlock`. That acts on all locks, so the highest verdict of any lock decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     /// `restic unlock` would remove nothing.
     Leave,
+    /// It would remove only locks that may go.
     Unlock,
-    /// It might remove a live lock.
+    /// It might remove a live lock, so it must wait.
     Watch,
 }
 
@@ -57,11 +63,12 @@ fn judge<'a>(locks: impl Iterator<Item = &'a Lock>, host: &str, now: Timestamp) 
 pub(super) enum Need {
     SharedAccess,
     ExclusiveAccess,
-    /// All locks that have expired are removed. It does not wait for the others.
+    /// The locks of dead processes have been removed. Live locks may remain.
     ExpiredLocksRemoved,
 }
 
-/// Waits for up to an hour. After that, the command itself reports the lock.
+/// Waits until the need is met, for up to an hour. It returns `Ok` even after that, and the next restic command then
+/// reports the lock.
 pub(super) fn wait(repository: &Repository, need: Need, observer: &dyn Observer) -> Result<()> {
     let (host, mut locks) = (rustix::system::uname(), BTreeMap::new());
     for pauses in 0..PAUSES_MAX {
@@ -89,7 +96,8 @@ pub(super) fn wait(repository: &Repository, need: Need, observer: &dyn Observer)
     Ok(())
 }
 
-/// Updates the locks. Returns false if one was replaced meanwhile, so that its successor is unknown.
+/// Brings `locks` up to date with the repository. Returns false if a lock was renewed meanwhile, so that the map lacks
+/// its successor.
 fn read(repository: &Repository, locks: &mut BTreeMap<String, Lock>) -> Result<bool> {
     let ids = repository.list("locks")?;
     locks.retain(|id, _| ids.contains(id));

@@ -1,6 +1,8 @@
 //! Makes, lists, checks, prunes and downloads backups with restic.
 //!
-//! A backup's host is the cluster's name, and its files are below `/backup`. `docs/formats.md` lists its tags.
+//! A *backup* is what restic calls a snapshot. A *snapshot* here is always Holdfast's read-only view of its file
+//! system, from which a backup is made. A backup's host is the cluster's name, and its files are below `/backup`.
+//! `docs/formats.md` lists its tags.
 
 pub(crate) mod checksums;
 pub(crate) mod deleted;

@@ -1,4 +1,6 @@
-//! Decides which file system a backup belongs to, their order, and which backups may be pruned. The rules are:
+//! Decides which file system each backup belongs to (its *origin*), in which order the backups were made, and which may
+//! be pruned. One repository may have the backups of several file systems under the same host name, as when a lost
+//! cluster was set up again. The rules are:
 //!
 //! 1. A file system is known by the time of its creation, and a backup has that in a tag.
 //! 2. A backup of an earlier release has no such tag. It belongs to the only file system of its host that is known to
@@ -6,9 +8,9 @@
 //! 3. A job prunes only backups of its own file system.
 //! 4. It spares those of the last two days, those that are kept by name, and the newest complete one of the others.
 //! 5. An incomplete backup expires when a newer complete one is two days old.
-//! 6. A backup gets a higher number than the last one and all that its host has in the repository, and
-//!    the numbers give the order.
-//!    A backup of an earlier release follows those that are not dated after it, unless its own date is in the future.
+//! 6. Each backup gets a higher number than the last one and than all that its host has in the repository, and the
+//!    numbers give the order. A backup of an earlier release has no number. It follows those that are not dated after
+//!    it, unless its own date is in the future.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -20,6 +22,7 @@ use serde::{Deserialize, Deserializer, de};
 use crate::clock::Clock;
 use crate::escape;
 
+// The tags of a backup, or their prefixes. `docs/formats.md` explains them.
 pub(super) const COMPLETE: &str = "complete";
 pub(super) const INCOMPLETE: &str = "incomplete";
 pub(super) const FILE_SYSTEM: &str = "filesystem=";
@@ -32,7 +35,8 @@ pub(super) const ENTRIES: &str = "entries=";
 /// Clocks may differ by this much before a date counts as being in the future.
 const CLOCKS_APART: SignedDuration = SignedDuration::from_mins(10);
 pub(super) const SPARED_FOR: SignedDuration = SignedDuration::from_hours(48);
-/// No release existed before 2026. An earlier creation time comes from a wrong clock, and proves nothing for rule 2.
+/// The beginning of 2026. No release existed before that, so an earlier creation time comes from a wrong clock, and
+/// proves nothing for rule 2.
 const PLAUSIBLE_FROM_NS: u64 = 1_767_225_600_000_000_000;
 
 /// A backup as `restic snapshots --json` shows it.
@@ -46,12 +50,12 @@ pub struct Backup {
     pub(super) tree: String,
     #[serde(default)]
     pub(super) tags: Vec<String>,
-    /// The id that it had before its tags were first changed.
+    /// The id that the backup had before its tags were first changed.
     pub(super) original: Option<String>,
-    /// It is tagged `complete`, but a later record has replaced it. An append-only repository keeps both.
+    /// True if a later record with other tags has replaced this one. An append-only repository keeps both.
     #[serde(skip)]
     pub(super) is_withdrawn: bool,
-    /// The date of a neighbour, if its own cannot be right.
+    /// The date of the previous backup, if this one's own date cannot be right. `sort` sets it.
     #[serde(skip)]
     estimated_time: Option<Timestamp>,
 }
@@ -61,7 +65,7 @@ pub(super) fn now() -> Timestamp {
 }
 
 impl Backup {
-    /// Returns about when the backup was really made.
+    /// Returns about when the backup was really made, even if its date is wrong.
     pub(crate) fn made_unix_ms(&self) -> u64 {
         self.estimated_time
             .unwrap_or(self.time)
@@ -88,6 +92,7 @@ impl Backup {
         self.tags.iter().any(|own| own == tag)
     }
 
+    /// Returns the tag that records the backup's present tree, by which a later repair can be detected.
     pub(super) fn tree_tag(&self) -> String {
         format!("{TREE}{:.8}", self.tree)
     }
@@ -96,6 +101,7 @@ impl Backup {
         self.has(COMPLETE) && !self.is_withdrawn
     }
 
+    /// Returns the name under which the backup is kept, if it is.
     pub fn kept_as(&self) -> Option<&str> {
         self.tags
             .iter()
@@ -103,6 +109,7 @@ impl Backup {
             .filter(|_| !self.is_withdrawn)
     }
 
+    /// Returns the creation time of the backup's file system, if it has that tag.
     pub(crate) fn file_system(&self) -> Option<u64> {
         self.tagged(FILE_SYSTEM)
     }
@@ -130,11 +137,13 @@ impl fmt::Display for Backup {
     }
 }
 
+/// The file system of which a backup was made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
     Unknown,
-    /// The file system that was created at this time, in nanoseconds since 1970.
+    /// Another file system, which was created at this time, in nanoseconds since 1970.
     Other(u64),
+    /// The caller's file system.
     Own,
 }
 
@@ -187,10 +196,11 @@ pub(super) fn is_since(time: Timestamp, created_ns: u64) -> bool {
     time.as_nanosecond() >= i128::from(created_ns)
 }
 
-/// Finds the origins of one host's backups, and returns them by date. `own` is 0 if the caller has no file system.
+/// Finds the origins of one host's backups by rules 1 and 2, and returns the backups sorted by date. `own` is the
+/// creation time of the caller's file system, or 0 if it has none.
 ///
-/// A backup's time comes from another clock than a file system's creation. `has_newer_files` decides for the backups
-/// that seem too old, and is asked only until its first no.
+/// A backup's date comes from another clock than a file system's creation time, so an untagged backup may only seem
+/// older than `own`. `has_newer_files` decides for such a backup. It is not called again once it has returned false.
 pub(super) fn classify(
     mut backups: Vec<Backup>,
     own: u64,
@@ -204,6 +214,7 @@ pub(super) fn classify(
             Origin::Other(created_ns)
         }
     };
+    // Go from the newest backup to the oldest. `later` collects the other file systems that newer backups name.
     let (mut listed, mut later, mut may_be_own) = (Vec::new(), HashSet::new(), own >= PLAUSIBLE_FROM_NS);
     for backup in backups.into_iter().rev() {
         let origin = if let Some(created_ns) = backup.file_system() {
@@ -226,7 +237,7 @@ pub(super) fn classify(
     listed
 }
 
-/// Sorts by the creation of the file system, and then by rule 6.
+/// Sorts by the creation of the file system, and then by rule 6. It also estimates the real dates of misdated backups.
 pub(super) fn sort(mut listed: Vec<Listed>, own: u64, now: Timestamp) -> Vec<Listed> {
     let numbered = Vec::from_iter(
         listed
@@ -250,6 +261,7 @@ pub(super) fn sort(mut listed: Vec<Listed>, own: u64, now: Timestamp) -> Vec<Lis
             backup.is_complete(),
         )
     });
+    // A date cannot be right if it is later than now, or than that of the file system's last backup.
     for same in listed.chunk_by_mut(|one, other| one.origin == other.origin) {
         let (mut previous, last) = (Timestamp::UNIX_EPOCH, same[same.len() - 1].backup.time);
         for Listed { backup, .. } in same {
@@ -262,7 +274,8 @@ pub(super) fn sort(mut listed: Vec<Listed>, own: u64, now: Timestamp) -> Vec<Lis
     listed
 }
 
-/// Returns the ids of the backups that the rules let go. `expired` has the verdict of the operator's policy.
+/// Returns the ids of the backups that rules 3 to 5 allow to be removed. `listed` must be sorted. `expired` has the ids
+/// that the operator's policy would remove.
 pub(super) fn prunable<'a>(listed: &'a [Listed], expired: &HashSet<String>, now: Timestamp) -> Vec<&'a str> {
     let own = Vec::from_iter(listed.iter().filter(|it| it.origin == Origin::Own).map(|it| &it.backup));
     let is_old = |backup: &Backup| now.duration_since(backup.time) > SPARED_FOR;
@@ -306,7 +319,8 @@ mod tests {
         }
     }
 
-    /// Clusters of one name are lost, replaced and upgraded. The policy expires all complete backups, so only the rules protect.
+    /// Clusters of one name are lost, replaced and upgraded. The policy expires all complete backups, so only the rules
+    /// protect any.
     #[test]
     fn a_job_prunes_its_own_old_backups_and_nothing_else() {
         let mut pruned_untagged = 0;

@@ -1,5 +1,5 @@
-//! Removes expired backups. restic only evaluates `HOLDFAST_BACKUP_KEEP`, and `prunable` decides, so no option can remove
-//! more than its rules allow.
+//! Removes expired backups. restic only evaluates the operator's policy, `HOLDFAST_BACKUP_KEEP`, in a dry run.
+//! `origin::prunable` then decides, so no option in the policy can remove more than the rules in `origin` allow.
 
 use std::collections::HashSet;
 
@@ -12,9 +12,10 @@ use super::{Backup, Listed, Origin, Repository};
 use crate::words;
 
 const POLICY: &str = "HOLDFAST_BACKUP_KEEP";
-/// Pruning reads much of the repository, so frequent backups are removed a day's worth at a time.
+/// Pruning reads much of the repository, so it waits until an expired backup is this much older than `SPARED_FOR`.
+/// Frequent backups are then removed a day's worth at a time.
 const PRUNE_EVERY: SignedDuration = SignedDuration::from_hours(23);
-/// The ids or tags that one run of restic gets, which keeps its command line short.
+/// The most ids or tags that one run of restic gets, which keeps its command line short.
 const ARGUMENTS_MAX: usize = 5000;
 
 /// One group in the answer of `restic forget`.
@@ -30,6 +31,7 @@ pub(crate) fn due(repository: &Repository, listed: &[Listed], own: u64, now: Tim
     if policy.is_empty() || backups.is_empty() {
         return Ok(Vec::new());
     }
+    // Asks restic which of the backups with these tags the policy would remove.
     let expired_among = |tags: &[String]| {
         let mut forget = repository.reader(&[
             "forget",
@@ -45,7 +47,8 @@ pub(crate) fn due(repository: &Repository, listed: &[Listed], own: u64, now: Tim
     };
     let mut tags = vec![format!("{COMPLETE},{FILE_SYSTEM}{own}")];
     let mut expired = HashSet::<_>::from_iter(expired_among(&tags)?.map(|it| it.id));
-    // Backups with dates in the future would take the places of the right ones in the policy.
+    // Backups with dates in the future would take the places that the policy has for the correctly dated ones. A
+    // numbered backup therefore expires only if it also does among the correctly dated ones alone.
     if backups.iter().any(|it| it.is_in_future(now)) {
         let numbers = backups
             .iter()
@@ -63,7 +66,8 @@ pub(crate) fn due(repository: &Repository, listed: &[Listed], own: u64, now: Tim
             expired.remove(&backup.id);
         }
     }
-    // The backups from before 0.3.0 age together with the later ones. restic cannot select just these two kinds.
+    // The backups from before release 0.3.0 have no file system tag, and age together with the later ones. restic
+    // cannot select just these two kinds, so it is asked about all complete backups.
     let is_untagged = |backup: &Backup| backup.file_system().is_none();
     if backups.iter().any(|it| is_untagged(it)) {
         expired.extend(
@@ -72,6 +76,8 @@ pub(crate) fn due(repository: &Repository, listed: &[Listed], own: u64, now: Tim
                 .map(|it| it.id),
         );
     }
+
+    // Apply the rules, and remove nothing until one of the backups that may go is incomplete or old enough.
     let ids = prunable(listed, &expired, now);
     let is_overdue = |it: &&Backup| {
         (!it.is_complete() || now.duration_since(it.time) > SPARED_FOR + PRUNE_EVERY) && ids.contains(&&*it.id)
@@ -84,7 +90,8 @@ pub(crate) fn due(repository: &Repository, listed: &[Listed], own: u64, now: Tim
 
 /// Removes these backups, and then all data that no backup needs.
 ///
-/// With `forget --prune`, restic 0.17 and 0.18 would delete the data of a backup that they have failed to remove.
+/// These are two commands with a check between them. With `forget --prune`, restic 0.17 and 0.18 would delete the data
+/// of a backup that they have failed to remove.
 pub(crate) fn remove(repository: &Repository, ids: &[String]) -> Result<()> {
     for ids in ids.chunks(ARGUMENTS_MAX) {
         repository.finish(repository.restic(&["forget"]).args(ids))?;
@@ -103,12 +110,13 @@ pub(crate) fn remove(repository: &Repository, ids: &[String]) -> Result<()> {
     )
 }
 
-/// Tries to remove one backup. Returns true if it stays although no lock is in the way.
+/// Tries to remove one backup. Returns true if it stays although no lock is in the way, which shows that the repository
+/// is append-only.
 pub(super) fn is_refused(repository: &Repository, id: &str) -> Result<bool> {
     Ok(!try_forget(repository, id)? && repository.list("locks")?.is_empty())
 }
 
-/// Returns true if the backup has gone. restic's exit code does not tell.
+/// Tries to remove one backup, and returns true if it has gone. restic's exit code does not tell that.
 pub(super) fn try_forget(repository: &Repository, id: &str) -> Result<bool> {
     let _ = repository.finish(&mut repository.restic(&["forget", id]));
     Ok(!repository.list("snapshots")?.contains(id))

@@ -23,12 +23,15 @@ use super::SNAPSHOT;
 use super::origin::{Backup, COMPLETE, INCOMPLETE, Listed, classify, is_since, now, rfc3339, sort};
 use crate::escape;
 
+/// The variables with which restic can be told where the repository is.
 const LOCATIONS: [&str; 2] = ["RESTIC_REPOSITORY", "RESTIC_REPOSITORY_FILE"];
-/// restic itself gives up on a repository that does not answer after 15 minutes, with a better message.
+/// The longest time for which restic may be idle. restic itself gives up on a repository that does not answer after 15
+/// minutes, with a better message.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(20 * 60);
-/// The list of all backups takes about 1 KiB for each.
+/// Captures restic's output. The limit leaves room for the list of all backups, which takes about 1 KiB for each.
 pub(super) const ANSWER: Output = Output::Returned(256 << 20);
 
+/// The error for a run of restic that did not exit with 0.
 #[derive(Debug, thiserror::Error)]
 #[error("`{command}` failed ({status}); see its message")]
 pub struct Failed {
@@ -44,7 +47,7 @@ impl Failed {
     }
 }
 
-/// One line of `restic ls --json`, other than the first.
+/// A file or directory in a backup, as `restic ls --json` prints it on each line but the first.
 #[derive(Deserialize)]
 pub(super) struct Entry {
     pub(super) path: String,
@@ -60,6 +63,7 @@ pub(super) struct Entry {
     pub(super) ctime: Timestamp,
 }
 
+/// A restic repository, given by the environment variables with which restic is run.
 pub struct Repository {
     environment: HashMap<OsString, OsString>,
 }
@@ -69,7 +73,7 @@ pub(crate) fn names_repository(name: &str) -> bool {
     name.starts_with("RESTIC_REPOSITORY") || name.starts_with("RESTIC_PASSWORD")
 }
 
-/// Returns restic's pattern for exactly this text.
+/// Escapes the text, so that restic's pattern matches exactly this text.
 pub(super) fn literal(text: &str) -> String {
     text.chars()
         .flat_map(|c| ["*?[\\".contains(c).then_some('\\'), Some(c)])
@@ -77,7 +81,7 @@ pub(super) fn literal(text: &str) -> String {
         .collect()
 }
 
-/// Returns the environment after a shell has read the file.
+/// Has a shell source the file with the job's settings, and returns the resulting environment.
 fn read_settings(file: &Path) -> Result<HashMap<OsString, OsString>> {
     let output = Program::new("/bin/sh", Limit::Total(ANSWER_WITHIN))
         .args(["-c", r#"set -a; . "$1" >&2; exec env -0"#, "holdfast"])
@@ -96,7 +100,7 @@ impl Repository {
     /// The directory in which the backup job keeps restic's cache.
     pub(crate) const CACHE: &str = "/var/cache/holdfast-backup";
 
-    /// A repository in the environment takes precedence over the file with the job's settings.
+    /// Opens the repository that the environment names, or otherwise the one in the file with the job's settings.
     pub fn open(settings: &Path) -> Result<Self> {
         let has_location = |it: &Self| LOCATIONS.iter().any(|name| !it.words(name).is_empty());
         let (mut repository, shown) = (
@@ -138,9 +142,11 @@ impl Repository {
         Ok(Self { environment })
     }
 
-    /// Returns false if the job's settings name another repository. Status is only about theirs.
+    /// Returns true if this is the repository of the timer's job, whose settings are in the file `settings`. The status
+    /// reports only about that repository. If the file cannot be read, this returns true.
     pub(super) fn is_that_of(&self, settings: &Path) -> bool {
-        // systemd takes a `$` literally, and a drop-in may set the variable.
+        // A shell may get another value from the file than systemd does, which takes a `$` literally, and a drop-in may
+        // set the variable. So a process of the job's service counts too, and so does a literal match.
         let literal = self.setting(LOCATIONS[0]).map(|it| format!("{}={it}", LOCATIONS[0]));
         let text = holdfast_config::text::read(settings).unwrap_or_default();
         Process::with_id("self").cgroups().contains("holdfast-backup.service")
@@ -171,6 +177,7 @@ impl Repository {
         for backup in self.query::<Vec<Backup>>(&mut self.reader(&["snapshots"]))? {
             missing.remove(&backup.id);
         }
+        // A backup that was removed between the two commands is not damaged, so the list is read again.
         Ok(!missing.is_empty() && !missing.is_disjoint(&self.list("snapshots")?))
     }
 
@@ -189,7 +196,7 @@ impl Repository {
         Some(self.environment.get(OsStr::new(name))?.to_string_lossy().into_owned())
     }
 
-    /// Splits a setting at white space.
+    /// Returns the words of a setting, split at white space.
     pub(super) fn words(&self, name: &str) -> Vec<String> {
         self.setting(name)
             .unwrap_or_default()
@@ -198,11 +205,11 @@ impl Repository {
             .collect()
     }
 
-    /// Prepares restic, whose output is this process's own.
+    /// Prepares a run of restic that writes to this process's own output.
     pub(super) fn restic(&self, arguments: &[&str]) -> Program {
         let mut program = Program::new("restic", Limit::Idle(PROGRESS_WITHIN));
         program.named(format!("restic {}", arguments[0])).args(arguments);
-        // restic may ask for a password, and removes its lock when it is interrupted.
+        // restic runs interactively, because it may ask for a password, and removes its lock when it is interrupted.
         program.env_clear().envs(&self.environment).interactive();
         // A service has no home directory, and restic 0.19 fails without a place for its cache.
         if ["RESTIC_CACHE_DIR", "XDG_CACHE_HOME", "HOME"]
@@ -215,11 +222,13 @@ impl Repository {
         program
     }
 
-    /// A reader takes no lock, because neither a dead node's lock nor a read-only repository may prevent a restore.
+    /// Like `restic`, but without a lock in the repository. Neither a dead node's lock nor a read-only repository may
+    /// prevent a restore.
     pub(super) fn reader(&self, arguments: &[&str]) -> Program {
         self.restic(&[arguments, &["--no-lock"]].concat())
     }
 
+    /// Returns the output of a successful run, and otherwise an error for the operator.
     fn judge(ended: program::Result<Ended>) -> Result<Vec<u8>> {
         ended.and_then(Ended::success).map_err(|error| match error {
             program::Error::Start { cause, .. } if cause.kind() == ErrorKind::NotFound => {
@@ -230,11 +239,12 @@ impl Repository {
         })
     }
 
+    /// Runs restic to its end.
     pub(super) fn finish(&self, program: &mut Program) -> Result<()> {
         Self::judge(program.capture()).map(drop)
     }
 
-    /// An empty answer and `null` give the default.
+    /// Runs restic with `--json`, and parses the first value that it prints. No output and `null` give the default.
     pub(super) fn query<T: DeserializeOwned + Default>(&self, program: &mut Program) -> Result<T> {
         let output = Self::judge(program.arg("--json").output_to(ANSWER).capture())?;
         let first = serde_json::Deserializer::from_slice(&output)
@@ -260,11 +270,12 @@ impl Repository {
         read.context("reading restic's list of files")
     }
 
-    /// Returns the backups that the shipped job has made under this host name, complete or not.
+    /// Returns the backups that Holdfast's job has made under this host name, complete or not.
     pub(super) fn all(&self, host: &str) -> Result<Vec<Backup>> {
         let mut backups: Vec<Backup> =
             self.query(&mut self.reader(&["snapshots", "--tag", COMPLETE, "--tag", INCOMPLETE]))?;
         backups.retain(|backup| backup.hostname == host);
+        // An append-only repository also lists the records that the job has replaced by changing their tags.
         let withdrawn = BTreeSet::from_iter(
             backups
                 .iter()
@@ -277,8 +288,9 @@ impl Repository {
         Ok(backups)
     }
 
-    /// Like `all`, oldest first and with their origins. `own` is the creation time of the caller's file system.
+    /// Like `all`, but oldest first and with the file system of each. `own` is the creation time of the caller's.
     pub(crate) fn classified(&self, host: &str, own: u64) -> Result<Vec<Listed>> {
+        // The change time of a backup's top directory shows whether the file system `own` existed by then.
         let has_newer_files = |backup: &Backup| {
             let mut is_newer = false;
             let note = |entry: Entry| is_newer |= entry.path == format!("/{SNAPSHOT}") && is_since(entry.ctime, own);

@@ -1,4 +1,8 @@
-//! What a backup has beside the data, so that the PBX can run on a server that knows nothing of the cluster.
+//! The *site directory*, `/holdfast-site`, which each backup has next to the data. With it, the PBX can be set up on a
+//! server that knows nothing of the cluster.
+//!
+//! It has a description of the server ([`Site`]), a node's configuration, the units' files, and the lists that
+//! `deleted` and `holds` write.
 
 use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
@@ -19,23 +23,26 @@ use crate::client::{ANSWER_WITHIN, Daemon, block_on};
 use crate::nodes::Nodes;
 use crate::{Observer, escape};
 
-/// The directory at the top of the backup.
+/// The name of the site directory, at the top of the backup.
 pub(super) const DIRECTORY: &str = "holdfast-site";
+/// The file in it that has the [`Site`].
 const FACTS: &str = "site.json";
 
+/// The description of the server in a backup.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Site {
-    /// The path and the text of a node's configuration.
+    /// The path of a node's configuration.
     config_file: PathBuf,
+    /// The text of that configuration.
     configuration: String,
     /// The directories of the class `recordings`, escaped and relative to the mount.
     pub(super) recordings: Vec<String>,
-    /// Lines for the operator: the address, the software and the accounts.
+    /// Lines that tell the operator what the PBX needs: the address, the software and the accounts.
     pub(super) needs: Vec<String>,
 }
 
-/// Returns the command that prints a file of the backup's directory, if it has that file.
+/// Returns the restic command that prints a file of the backup's site directory, or `None` if there is no such file.
 pub(super) fn dump(repository: &Repository, backup: &Backup, name: &str) -> Result<Option<holdfast_system::Program>> {
     let (path, mut exists) = (format!("/{DIRECTORY}/{name}"), false);
     repository.walk(backup, Some(&format!("/{DIRECTORY}")), |entry| {
@@ -45,13 +52,14 @@ pub(super) fn dump(repository: &Repository, backup: &Backup, name: &str) -> Resu
 }
 
 impl Site {
-    /// Returns `None` for the backup of an earlier release.
+    /// Reads the description from a backup. Returns `None` for the backup of an earlier release, which has none.
     pub(crate) fn of(repository: &Repository, backup: &Backup) -> Result<Option<Self>> {
         dump(repository, backup, FACTS)?
             .map(|mut it| repository.query(&mut it))
             .transpose()
     }
 
+    /// Returns the archive of recordings that the backup's configuration names, if any.
     pub(super) fn archive(repository: &Repository, backup: &Backup) -> Result<Option<Archive>> {
         Self::of(repository, backup)?.map_or(Ok(None), |site| Ok(site.config()?.recordings.archive))
     }
@@ -61,6 +69,7 @@ impl Site {
             .context("reading the configuration in the backup")
     }
 
+    /// Describes this server from the daemon's status and the configuration.
     async fn gather(socket: &Path) -> Result<Self> {
         let daemon = Daemon::connect(socket.to_owned()).await?;
         let (status, classes) = (
@@ -85,6 +94,8 @@ impl Site {
                 .collect(),
             needs: Vec::new(),
         };
+
+        // List what the PBX needs: its addresses, its directories, the software of each unit, and its accounts.
         let (config, needs) = (site.config()?, &mut site.needs);
         needs.extend(
             config
@@ -151,7 +162,7 @@ impl Site {
     }
 }
 
-/// The directory that restic reads beside the snapshot. It is removed with this value.
+/// The site directory on the local disk, which restic backs up together with the snapshot. Dropping this removes it.
 pub struct SiteFiles {
     directory: RootedPath,
     /// What could not be gathered, and why.
@@ -159,11 +170,13 @@ pub struct SiteFiles {
 }
 
 impl SiteFiles {
-    /// Its path as restic gets it. restic builds on the previous backup only if that had the same paths.
+    /// Returns the directory's path for restic's command line. It is always the same, because restic builds on the
+    /// previous backup only if that had the same paths.
     pub fn argument(&self) -> String {
         format!("../{DIRECTORY}")
     }
 
+    /// Creates and fills the directory. A failure to fill it is only a warning, so that the data is backed up anyway.
     pub fn write(snapshot: &Path, socket: &Path, observer: &dyn Observer) -> Result<Self> {
         let parent = RootedPath::open_root(snapshot.ancestors().nth(2).context("the snapshot has no parent")?)?;
         let mut this = Self {
@@ -197,8 +210,11 @@ impl SiteFiles {
         write(FACTS.as_ref(), &serde_json::to_vec(&site)?)?;
         write(&site.config_file, site.configuration.as_bytes())?;
         let config = holdfast_config::load(&site.config_file)?;
+        // A failure of the lists is returned last, so that the backup still gets the units' files.
         let lists = super::deleted::write_lists(&self.directory, snapshot, &config)
             .and(super::holds::write(&self.directory, &config));
+
+        // Copy the units' files from the active node.
         let nodes = Nodes(&config);
         let mut seen = std::collections::BTreeSet::new();
         for tree in block_on(async { nodes.equipment(nodes.active().await?).await })?.trees {
@@ -217,7 +233,7 @@ impl SiteFiles {
 
 impl Drop for SiteFiles {
     fn drop(&mut self) {
-        // The next backup removes what is left.
+        // An error is ignored, because the next backup removes what is left.
         let _ = self.directory.remove_tree();
     }
 }

@@ -1,8 +1,10 @@
 //! `holdfast backup restore --to DIR`: restores a backup into a plain directory, without a daemon.
 //!
-//! 1. Nothing gets into the directory before it has been downloaded and verified. Nothing there is ever overwritten.
-//! 2. The recordings come last, so that the PBX can start before.
-//! 3. The same command continues after an interruption, even while the PBX runs.
+//! 1. Files are downloaded into a work directory and verified, and only then moved into the target. Nothing in the
+//!    target is ever overwritten.
+//! 2. The recordings come in a second download, so that the PBX can start before they have arrived.
+//! 3. The same command continues after an interruption, even while the PBX runs. `BEGUN` and `MOVING` in the work
+//!    directory record how far it has come.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -23,10 +25,11 @@ use crate::import::attributes;
 use crate::restore::{DATABASE_MARKERS, Extent, Rules, Selection, aside};
 use crate::{Observer, escape, words};
 
+/// The name of the work directory, or its suffix. See `Standalone::directories`.
 const WORK: &str = ".holdfast-restore";
-/// A link to the backup's id, which exists once the directory may have files of it.
+/// A symbolic link whose target is the backup's id. It is created before the first file is moved into the target.
 const BEGUN: &str = "begun";
-/// It exists while the files that the PBX needs first are being moved into the directory.
+/// A directory that exists while the first download is being moved into the target.
 const MOVING: &str = "moving";
 const DAMAGED: &str =
     "the backup cannot be read whole. Name an earlier one, or leave out the files that restic names with --except";
@@ -42,24 +45,30 @@ pub struct Standalone<'a> {
     pub say: &'a dyn Fn(&str),
 }
 
+/// What the selected part of a backup contains.
 #[derive(Default)]
 struct Contents {
     bytes: u64,
     owners: BTreeSet<(u32, u32)>,
-    /// The directories that come last. Their paths are relative.
+    /// The directories of recordings that come in the second download. Their paths are relative.
     recordings: Vec<String>,
-    /// Some recordings share a directory with a database or with everything else.
+    /// True if the first download may have recordings too, because they share a directory with a database or with
+    /// everything else.
     has_early_recordings: bool,
+    /// True if there are files outside the directories in `recordings`.
     has_other_files: bool,
-    /// The uppermost directories and those of databases. A run that continues must still find them.
+    /// The top-level directories and those of databases. A run that continues must still find them in the target.
     essential: Vec<PathBuf>,
 }
 
 impl Standalone<'_> {
-    /// `choose` gets the id of the backup that an earlier run has begun.
+    /// Restores the backup that `choose` returns. `choose` gets the id of the backup that an earlier run has begun, if
+    /// there is one.
     pub fn run(&self, choose: impl FnOnce(Option<&str>) -> Result<Backup>) -> Result<()> {
         let name = escape::path(self.to);
         let (target, work) = self.directories().with_context(|| format!("--to {name}"))?;
+
+        // The target must be empty, or have a part of the same backup from an earlier run.
         let is_used = |entry: std::io::Result<(std::ffi::OsString, _)>| {
             !entry.is_ok_and(|(name, _)| name == WORK || name == "lost+found")
         };
@@ -86,6 +95,8 @@ impl Standalone<'_> {
             "Restoring backup {backup} into {name}.{}",
             age.unwrap_or_default()
         ));
+
+        // Check the backup and the free space, and show what the PBX needs, before anything is written.
         let selection = Selection::new(self.to, &[], self.except)?;
         let site = Site::of(self.repository, backup).unwrap_or_else(|error| {
             (self.say)(&format!(
@@ -108,11 +119,12 @@ impl Standalone<'_> {
         let held = work.open_directory()?;
         rustix::fs::flock(&held, FlockOperation::NonBlockingLockExclusive)
             .context("another restore is using that directory")?;
-        // The operator has emptied the directory to begin again.
+        // If the operator has emptied the target, the restore begins again.
         if work.join(BEGUN).find()?.is_some() && is_empty()? {
             work.join(BEGUN).remove_file()?;
         }
         let outcome = self.restore(backup, site.as_ref(), &contents, &selection, (&target, &work));
+        // The work directory stays only if a later run needs it to continue.
         match (outcome, work.join(BEGUN).find()?) {
             (Err(error), Some(_)) => Err(error.context(format!("{name} is incomplete. The same command continues"))),
             (outcome, _) => outcome
@@ -121,7 +133,8 @@ impl Standalone<'_> {
         }
     }
 
-    /// The download lies beside the directory, or in it if that is a volume of its own.
+    /// Returns the target and the work directory. The latter is next to the target, or inside it if the target is a
+    /// volume of its own, so that files can be moved by renaming them.
     fn directories(&self) -> Result<(RootedPath, RootedPath)> {
         let path = holdfast_beneath::resolve(self.to)?;
         let parent = RootedPath::open_root(path.parent().context("expected a directory other than /")?)
@@ -139,7 +152,9 @@ impl Standalone<'_> {
         })
     }
 
+    /// Reads the backup's list of files, and decides which directories come in the second download.
     fn survey(&self, backup: &Backup, site: Option<&Site>, selection: &Selection) -> Result<Contents> {
+        // A backup of an earlier release does not name its directories of recordings, so the usual ones are assumed.
         let usual = [
             "pbx/recordings",
             "pbx/storage",
@@ -166,6 +181,7 @@ impl Standalone<'_> {
                 .essential
                 .extend(path.parent().filter(|_| is_database).map(Path::to_owned));
             match found.recordings.iter().position(|it| path.starts_with(it)) {
+                // The PBX needs a database before it starts, so this directory cannot wait.
                 Some(position) if is_database => {
                     found.recordings.remove(position);
                     found.has_early_recordings = true;
@@ -178,6 +194,7 @@ impl Standalone<'_> {
                 Some(_) => {}
             }
         })?;
+        // If there is nothing but recordings, one download takes them all.
         if !found.has_other_files {
             (found.recordings, found.has_early_recordings) = (Vec::new(), true);
         }
@@ -214,6 +231,7 @@ impl Standalone<'_> {
         Ok(())
     }
 
+    /// Downloads the backup in up to two parts, and moves each into the target.
     fn restore(
         &self,
         backup: &Backup,
@@ -252,12 +270,14 @@ impl Standalone<'_> {
             }
             anyhow::Ok(files)
         };
-        // A root cannot be renamed, so this returns the files by their name in `work`.
+        // A path that was opened as a root cannot be renamed, so this returns the download by its name in `work`.
         let verified = |part: &str, files: RootedPath| {
             checksums::ensure_unchanged(&files)?;
             anyhow::Ok(work.join(part).join(files.path().file_name().unwrap_or_default()))
         };
-        // Release 0.3.0 kept the files that it had yet to move in `verified`.
+
+        // The first part is everything but the recordings. It is skipped if an earlier run has finished moving it.
+        // Release 0.3.0 had no `MOVING`, and kept the files that it had yet to move in the directory `verified`.
         let is_moving =
             work.join(MOVING).find()?.is_some() || aside::measure(&work.join("verified")).is_ok_and(|it| it.0 > 0);
         let has_begun = work.join(BEGUN).find()?.is_some();
@@ -271,6 +291,7 @@ impl Standalone<'_> {
                 self.restore_settings(backup, target)?;
             }
             let files = verified("first", files)?;
+            // The markers are durable before any file moves, and `MOVING` is removed only once all moves are durable.
             work.join(MOVING).create_directory()?;
             if !has_begun {
                 work.join(BEGUN).create_symlink(backup.id.as_ref())?;
@@ -291,6 +312,8 @@ impl Standalone<'_> {
             "The database and the settings are restored and verified. Make sure that the old site is off, then start the PBX.",
         );
         self.describe_holds(backup)?;
+
+        // The second part is the recordings. The PBX may be running by now.
         if !late.is_empty() {
             let files = fetch(
                 "recordings",
@@ -308,6 +331,7 @@ impl Standalone<'_> {
         Ok(())
     }
 
+    /// Restores the backup's site directory, with the server's own files, into a private directory next to the target.
     fn restore_settings(&self, backup: &Backup, target: &RootedPath) -> Result<()> {
         let path = format!(
             "{}.settings-{:.8}",
@@ -351,7 +375,8 @@ enum Pbx {
     MayRun,
 }
 
-/// Moves a tree into another. A file whose name the running PBX has taken meanwhile gets a suffix.
+/// Moves a tree into another, without overwriting anything. A file whose name the running PBX has taken meanwhile gets
+/// the suffix `.restored`.
 fn merge(from: &RootedPath, to: &RootedPath, pbx: Pbx) -> Result<()> {
     let saved = from.metadata()?;
     match to.find()? {
@@ -360,6 +385,7 @@ fn merge(from: &RootedPath, to: &RootedPath, pbx: Pbx) -> Result<()> {
             for (name, _) in from.entries()?.collect::<Result<Vec<_>, _>>()? {
                 merge(&from.join(&name), &to.join(&name), pbx)?;
             }
+            // A directory keeps the attributes that a running PBX may have given it.
             if pbx == Pbx::Stopped {
                 attributes::set(&to.node()?, &saved, &attributes::all(&from.node()?)?)?;
             }
@@ -368,7 +394,7 @@ fn merge(from: &RootedPath, to: &RootedPath, pbx: Pbx) -> Result<()> {
             }
             Ok(())
         }
-        // An interrupted run has moved it.
+        // An interrupted run has already moved this file.
         Some(_) if checksums::fingerprint(from)? == checksums::fingerprint(to)? => Ok(()),
         Some(_) if pbx == Pbx::MayRun => merge(from, &to.with_suffix(".restored"), pbx),
         Some(_) => bail!("{} differs from the backup. Move it away", escape::path(to.path())),

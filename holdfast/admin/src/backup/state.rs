@@ -1,4 +1,7 @@
-//! The backup job's records in the register, and its turns among the nodes.
+//! Reads and writes the backup job's records in the register, and takes turns with the other nodes.
+//!
+//! The *register* has the values that the nodes share outside the log (docs/adr/0039-the-register.md). A *turn* is a
+//! claim on a job that the daemon holds for this process, so that no other node runs the job meanwhile.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
@@ -14,15 +17,19 @@ use tonic::Code;
 use super::Repository;
 use crate::client::{ANSWER_WITHIN, Daemon, block_on};
 
+/// Access to the job's records, through the local daemon.
 pub(super) struct Records<'a> {
     socket: &'a Path,
-    /// The records are about the repository of the timer's job. For any other, they are empty and stay unchanged.
+    /// True if the caller uses the repository of the timer's job, which is what the records are about. For any other
+    /// repository, they read as empty and are never written.
     pub(super) apply: bool,
 }
 
-/// A job's turn. It ends with this value.
+/// This node's turn at a job. Dropping it ends the turn.
 pub(super) struct Turn {
+    /// Disconnects when the thread that holds the turn has ended.
     taken: Receiver<Result<()>>,
+    /// Dropping this tells that thread to end.
     _end: oneshot::Sender<()>,
 }
 
@@ -34,6 +41,8 @@ impl Turn {
 }
 
 impl<'a> Records<'a> {
+    /// Opens the records for a command that uses this repository. It counts as the timer's if the job's `settings` name
+    /// it, or if it has the id that the last check has seen.
     pub(super) fn new(socket: &'a Path, repository: &Repository, settings: &Path) -> Self {
         let has_same_id = || anyhow::Ok(Self::of_timer(socket).read::<Check>()?.repository == repository.id()?);
         Self {
@@ -42,6 +51,7 @@ impl<'a> Records<'a> {
         }
     }
 
+    /// Opens the records of the timer's repository.
     pub(super) fn of_timer(socket: &'a Path) -> Self {
         Self { socket, apply: true }
     }
@@ -55,7 +65,7 @@ impl<'a> Records<'a> {
         })
     }
 
-    /// A daemon of an older release stores nothing.
+    /// Stores a record. With a daemon of an older release, this succeeds and stores nothing.
     pub(super) fn write<T: State>(&self, state: &T) -> Result<()> {
         if !self.apply {
             return Ok(());
@@ -76,7 +86,8 @@ impl<'a> Records<'a> {
         })
     }
 
-    /// Returns `None` if the daemon is of an older release, or if the job is running and `wait` is false.
+    /// Takes the turn at a job. Returns `None` if the daemon is of an older release, or if the job is running and
+    /// `wait` is false.
     pub(super) fn take_turn(&self, job: &str, wait: bool) -> Result<Option<Turn>> {
         let (socket, request) = (
             self.socket.to_owned(),
@@ -86,6 +97,8 @@ impl<'a> Records<'a> {
             },
         );
         let ((report, taken), (_end, ended)) = (channel(), oneshot::channel());
+        // The turn lasts as long as the daemon's stream, so a thread keeps that open. The first message grants the
+        // turn.
         std::thread::spawn(move || {
             let hold = async {
                 let mut client = JobsClient::new(Daemon::connect(socket).await?.channel());

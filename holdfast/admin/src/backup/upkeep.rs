@@ -2,6 +2,10 @@
 //!
 //! One node at a time does both, so they never overlap. Backups go on during a check, and wait for a prune. Nothing is
 //! pruned while the check fails, because an older backup may be the only one that restores.
+//!
+//! Each check verifies the repository's structure and reads one *share* of its data, so that all data is read in
+//! `HOLDFAST_BACKUP_VERIFY_DAYS` days. The outcomes are records that the nodes share; `state` explains those, and the
+//! *turn* that keeps the other nodes out.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,16 +24,18 @@ use crate::{Observer, words};
 const TURN: &str = "backup-upkeep";
 const DAYS: &str = "HOLDFAST_BACKUP_VERIFY_DAYS";
 const DAYS_DEFAULT: u16 = 30;
-/// restic divides the data by the first byte of its files' names.
+/// restic divides the data by the first byte of its files' names, so there are at most 256 shares.
 const DAYS_MAX: u16 = 256;
+/// The pause before a failed check is repeated.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
 /// The timer's job repeats a failed prune this often.
 const RETRY_MS: u64 = 3_600_000;
 
+/// Who has started the backup.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Occasion {
     Timer,
-    /// An operator's backup also repeats at once whatever has failed.
+    /// After an operator's backup, a failed check or prune is repeated at once.
     Operator,
 }
 
@@ -37,6 +43,7 @@ pub struct Upkeep<'a> {
     pub repository: &'a Repository,
     pub cluster: &'a str,
     pub node: &'a str,
+    /// The creation time of the cluster's file system, in nanoseconds.
     pub file_system: u64,
     pub socket: &'a Path,
     /// The file with the job's settings.
@@ -46,7 +53,8 @@ pub struct Upkeep<'a> {
     pub say: &'a dyn Fn(&str),
 }
 
-/// The repository and the share of a check that has failed once. If its repetition is interrupted, the next check makes it.
+/// The repository's id and the share of a check that has failed once and is being repeated. If that repetition is
+/// interrupted, the next check reads the same share.
 #[derive(Default, Serialize, Deserialize)]
 struct Suspect(Option<(String, Share)>);
 
@@ -54,14 +62,14 @@ impl State for Suspect {
     const NAME: &'static str = "suspect";
 }
 
-/// The upkeep while it has its turn.
+/// The upkeep while this node has the turn.
 struct Round<'a> {
     upkeep: &'a Upkeep<'a>,
     records: Records<'a>,
     turn: Turn,
 }
 
-/// The repository as the round has found it.
+/// The repository's id and backups at the beginning of a round.
 struct Found {
     id: String,
     listed: Vec<Listed>,
@@ -81,6 +89,7 @@ fn unix_ms() -> u64 {
 }
 
 impl Upkeep<'_> {
+    /// Takes the turn and lists the backups. Returns `None` if it does not get the turn; see `Records::take_turn`.
     fn begin(&self, wait: bool) -> Result<Option<(Round<'_>, Found)>> {
         let records = Records::new(self.socket, self.repository, self.settings);
         let Some(turn) = records.take_turn(TURN, wait)? else {
@@ -92,7 +101,8 @@ impl Upkeep<'_> {
                 listed: self.repository.classified(self.cluster, self.file_system)?,
             })
         };
-        // A check that can never begin is reported like one that never finishes.
+        // If the repository cannot be read, record an unfinished attempt. A check that can never begin is then reported
+        // like one that never finishes.
         let found = find().or_else(|error| {
             let mut check: Check = records.read()?;
             check.attempts.begin(unix_ms());
@@ -108,7 +118,7 @@ impl Upkeep<'_> {
         )))
     }
 
-    /// Does what is due. It fails as long as the last check has failed.
+    /// Checks and prunes the repository if that is due. It fails as long as the last check has failed.
     pub fn after_backup(&self, occasion: Occasion) -> Result<()> {
         let Some((round, found)) = self.begin(false)? else {
             return Ok(());
@@ -129,7 +139,7 @@ impl Upkeep<'_> {
         let pruned = round
             .prune(&found, last, is_checked)
             .context("the expired backups were not removed");
-        // Damage is one reason for which a prune fails.
+        // A prune may fail because the repository is damaged, so its first failure is followed by a check.
         if pruned.is_err() && is_first_failure && !is_checked {
             round.check(&found, false)?;
         }
@@ -171,6 +181,7 @@ impl Upkeep<'_> {
 }
 
 impl Round<'_> {
+    /// Runs one check and records its outcome. A failure counts only if it happens twice.
     fn check(&self, found: &Found, reads_all: bool) -> Result<()> {
         let (upkeep, mut check) = (self.upkeep, self.records.read::<Check>()?);
         let days = upkeep.days();
@@ -179,6 +190,8 @@ impl Round<'_> {
             Some((id, share)) if id == found.id => share,
             _ => check.next_share(&found.id, *days.as_ref().unwrap_or(&0)),
         };
+        // Record the attempt first, so that one that never ends is noticed. Another repository's success does not
+        // count.
         check
             .attempts
             .succeeded_unix_ms
@@ -218,6 +231,7 @@ impl Round<'_> {
         Ok(())
     }
 
+    /// Removes the expired backups and records the outcome. `is_daily` is true if this round has also run a check.
     fn prune(&self, found: &Found, mut attempts: Attempts, is_daily: bool) -> Result<()> {
         let outcome = self.remove_expired(found, &mut attempts, is_daily);
         if outcome.is_err() || attempts.is_open() {
@@ -234,11 +248,13 @@ impl Round<'_> {
             return Ok(());
         }
         let mut ids = prune::due(repository, &found.listed, upkeep.file_system, now())?;
-        // An earlier attempt may have removed its backups, but not their data.
+        // An earlier attempt that is still open may have removed its backups but not their data, so it is completed
+        // even if nothing is due.
         if ids.is_empty() && (is_append_only || !attempts.is_open()) {
             return Ok(());
         }
         locks::wait(repository, Need::ExpiredLocksRemoved, upkeep.observer)?;
+        // The turn at the backup job makes the backups on all nodes wait during the prune.
         let (count, _no_backup) = (ids.len(), self.records.take_turn(SNAPSHOT, true)?);
         ensure!(!self.turn.is_lost(), "the daemon stopped meanwhile");
         // One attempt a day shows whether the repository still is append-only.
