@@ -15,19 +15,20 @@ const VALID_DAYS: i64 = 20 * 365;
 
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// Its own certificate, PEM.
+    /// The CA's own certificate, in PEM form.
     certificate: String,
     now_unix_ms: u64,
 }
 
-/// A certificate and its private key, both PEM.
+/// A certificate and its private key, both in PEM form.
 pub struct Pair {
     pub certificate: String,
     pub key: String,
 }
 
 impl Authority {
-    /// A new one, and the cluster's id: the fingerprint of its public key, which no two clusters share.
+    /// Creates a CA. Also returns the cluster's id, which is the fingerprint of the CA's public key, so no two clusters
+    /// share it.
     pub fn new(cluster: &str, now_unix_ms: u64) -> Result<(Self, String)> {
         let name = format!("Holdfast cluster {cluster}");
         let failed = |source| Error::Certificate {
@@ -77,6 +78,7 @@ impl Authority {
         })
     }
 
+    /// Returns the CA's own certificate and key.
     pub fn own(&self) -> Pair {
         Pair {
             certificate: self.certificate.clone(),
@@ -84,7 +86,8 @@ impl Authority {
         }
     }
 
-    /// For both ends of a connection: each node is a server and a client of the others.
+    /// Creates a node's key and certificate. It is valid for both ends of a connection, because each node is both a
+    /// server and a client of the others.
     pub fn certify(&self, node: &str) -> Result<Pair> {
         self.certify_at(node, &[])
     }
@@ -94,8 +97,8 @@ impl Authority {
         self.certify_for(node, addresses, Duration::days(VALID_DAYS))
     }
 
-    /// Returns the credentials of a join token, which are valid for a day longer than the token. Until then, a node can
-    /// tell the caller that the token has expired.
+    /// Returns the credentials of a join token. They are valid for a day longer than the token, so that a node can
+    /// still tell the caller that the token has expired.
     #[doc(hidden)]
     pub fn certify_token(&self, name: &str, lifetime: std::time::Duration) -> Result<Pair> {
         let lifetime = Duration::try_from(lifetime).unwrap_or(Duration::MAX);
@@ -114,6 +117,7 @@ impl Authority {
         })
     }
 
+    /// Returns a node's certificate for an existing key, in PEM form.
     pub(crate) fn sign(
         &self,
         node: &str,

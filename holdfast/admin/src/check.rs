@@ -1,5 +1,8 @@
-//! `holdfast check --store`: one stopped node's store, with nothing but its disk. As at the daemon's next start, what its log is known to
-//! hold beyond the checkpoint is applied first; until then files and checksums may be of different moments.
+//! `holdfast check --store`: checks the store of one stopped node, without a daemon or peers.
+//!
+//! It first applies the committed log entries after the checkpoint, as the daemon would at its next start. Until then,
+//! the data files and their checksums may be from different moments. It then verifies the metadata, its digest and
+//! every block, and looks for data files that belong to no inode.
 
 use std::collections::HashSet;
 use std::fs;
@@ -25,14 +28,15 @@ use crate::export::{left_out, lock, redo};
 use crate::words::{bytes, count};
 use crate::{Observer, escape, paths};
 
-/// Where files of bytes go that belong to no inode, in the store's folder.
+/// The directory in the store into which a repair moves the data files that belong to no inode.
 const ASIDE: &str = "set-aside";
-/// Of each kind; more are counted.
+/// The most problems that are described. Further ones are only counted.
 const SHOWN: u64 = 200;
 
 type Store = Opened<RealDisk, Rocks>;
 
 pub struct Checked {
+    /// The log index as of which the store was checked.
     pub at: LogIndex,
     pub keys: u64,
     pub bytes: u64,
@@ -43,7 +47,7 @@ pub struct Checked {
     pub found: Vec<String>,
 }
 
-/// Unless `quiet` is set, the observer is told of each problem when it is found.
+/// Checks the store in `directory`. Unless `quiet` is set, each problem is reported to the observer when it is found.
 pub fn run(folder: &Path, repair: bool, quiet: bool, observer: &dyn Observer) -> anyhow::Result<Checked> {
     let _held_until_the_end = lock(folder)?;
     let opened = opened(folder, observer)?;
@@ -101,13 +105,15 @@ struct Look<'a> {
     opened: &'a Store,
     folder: &'a Path,
     repair: bool,
-    /// One document at the end is wanted.
+    /// True if the caller prints one report at the end, so problems are not reported when they are found.
     quiet: bool,
     observer: &'a dyn Observer,
     at: LogIndex,
-    /// Files that entries which aren't known to be committed may have changed: what they should hold isn't known.
+    /// The files that log entries after `at` change. Those entries are not known to be committed but may have been
+    /// applied, so the right content of these files is unknown.
     unsettled: HashSet<Ino>,
     found: Vec<String>,
+    /// The number of problems, including the repaired ones.
     wrong: u64,
     mended: u64,
     keys: u64,
@@ -169,10 +175,14 @@ impl Look<'_> {
             ));
         }
         if self.repair {
-            // What a killed process wrote and never synced is about to be taken for durable.
+            // The repair is about to treat everything on the disk as durable, including what a killed process wrote and
+            // never synced.
             let disk = self.opened.store.data.disk();
             disk.sync_all().context("syncing the store's file system")?;
         }
+
+        // Bring the store to a known log index. A resynced store is consistent only from the entry at which its resync
+        // ended.
         self.at = redo(self.opened, Err)?;
         let whole = self.opened.identity.joined;
         if self.at < whole {
@@ -191,6 +201,8 @@ impl Look<'_> {
                 count(self.unsettled.len() as u64, "file")
             ));
         }
+
+        // The stray files come last, because whether they may be moved depends on the other results.
         let meta = &self.opened.store.meta;
         verify::metadata(meta, self).context("reading the metadata")?;
         self.digest()?;
@@ -203,7 +215,7 @@ impl Look<'_> {
         Ok(())
     }
 
-    /// The store was changed beside what was applied.
+    /// Compares the metadata with its digest. A mismatch means that something other than a log entry has changed it.
     fn digest(&mut self) -> Result<(), StoreError> {
         let Some(mismatch) = digest::verify(&self.opened.store.meta)? else {
             return Ok(());
@@ -227,11 +239,12 @@ impl Look<'_> {
         }
     }
 
+    /// Reads all data and verifies its checksums.
     fn blocks(&mut self) -> Result<(), StoreError> {
         let mut from = Some(bytes::Bytes::new());
         self.keys = 0;
         while let Some(at) = from {
-            // Attributes that can't be read were told with the metadata.
+            // An inode that cannot be read has already been reported by the check of the metadata.
             let step = scrub::step(&self.opened.store, &at)?;
             self.keys += step.keys;
             self.bytes += step.bytes;
@@ -251,7 +264,8 @@ impl Look<'_> {
         Ok(())
     }
 
-    /// Files of bytes that belong to no inode take room and nothing else; unless what belonged to them is what's lost.
+    /// Looks for data files that belong to no inode. Such a file normally only wastes space. If the store has other
+    /// problems, though, its inode may be what was lost, so a repair then leaves it in place.
     fn strays(&mut self) -> anyhow::Result<()> {
         let is_sound = self.wrong == 0;
         let folders = fs::read_dir(self.folder.join("data")).context("listing the data files")?;

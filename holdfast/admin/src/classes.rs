@@ -1,4 +1,5 @@
-//! Changes classes through the mount, as `setfattr` does.
+//! Changes the storage class of directories through the mount, as `setfattr` does. A class determines what writes and
+//! `close` wait for, and is inherited from the directory (see docs/semantics.md).
 
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};
@@ -10,6 +11,7 @@ use holdfast_beneath::{Node, RootedPath};
 use crate::error::{Error, Result};
 use crate::{Observer, escape};
 
+/// The extended attribute that has the class.
 pub const CLASS: &str = "holdfast.class";
 
 /// Explains why the class of a path could not be read or changed.
@@ -47,8 +49,8 @@ pub fn set(directory: &Path, class: Option<&str>) -> Result<()> {
     change(&node, class).map_err(failed)
 }
 
-/// Gives everything below a directory its class, and returns the number of inodes. It leaves out the directories with
-/// the inode numbers in `own`, and what is below them.
+/// Gives everything below `top` this class, and returns the number of changed inodes. `own` has the inode numbers of
+/// the directories that keep a class of their own. They are left out, with all that is below them.
 pub fn apply_below(top: &Path, class: &str, own: &HashSet<u64>, observer: &dyn Observer) -> Result<u64> {
     let mut directories = vec![RootedPath::open_root(top).map_err(|error| explain(top, error))?];
     let mut changed: u64 = 0;
@@ -63,7 +65,8 @@ pub fn apply_below(top: &Path, class: &str, own: &HashSet<u64>, observer: &dyn O
             let apply = |node: Node| match node.metadata()? {
                 found if found.is_dir() && own.contains(&found.ino()) => Ok(0),
                 found if found.is_dir() => change(&node, None).map(|()| directories.push(path.clone())).map(|()| 1),
-                // A file may have been created elsewhere, so it cannot just inherit.
+                // A file keeps the class of the directory in which it was created, which may be another one, so its
+                // class is set explicitly.
                 _ => change(&node, Some(class)).map(|()| 1),
             };
             match path.node().and_then(apply) {

@@ -1,4 +1,4 @@
-//! Speaking to this machine's daemon over its Unix socket. No call is without a limit in time.
+//! The client for this machine's daemon, over its Unix socket. Every call has a time limit.
 
 use std::error::Error as _;
 use std::future::Future;
@@ -18,13 +18,15 @@ use tonic::{Code, Streaming};
 
 use crate::error::{Error, Result};
 
-/// Status is answered from memory: longer means that something hangs.
+/// The daemon answers a status request from memory, so a longer wait means that something hangs.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 const ORDER_WITHIN: Duration = Duration::from_secs(10);
-/// The agents hear of a stored order at once, but a change of eligibility reaches the active node only with the next tick.
-/// A command waits this long, so that a `switchover` right after `clear` or `undrain` is not refused.
+/// How long a command waits after it has stored an order. The agents learn of the order at once, but a change in a
+/// node's readiness reaches the active node only with the next tick. Without the wait, a `switchover` right after
+/// `clear` or `undrain` could be refused.
 const TAKES_EFFECT_WITHIN: Duration = Duration::from_millis(300);
-/// One step may be the graceful stop of the PBX. The agent enforces each unit's own timeout.
+/// The time limit for one step of a switchover, which may be the graceful stop of the PBX. The agent enforces each
+/// unit's own timeout.
 const SWITCHOVER_STEP_WITHIN: Duration = Duration::from_secs(1200);
 
 /// A connection to the daemon.
@@ -39,7 +41,7 @@ impl Daemon {
         Self::connect_with(socket, identify).await
     }
 
-    /// `tune` sets the connection's HTTP/2 options.
+    /// Like `connect`, with `tune` to set the connection's HTTP/2 options.
     pub(crate) async fn connect_with(socket: PathBuf, tune: fn(Endpoint) -> Endpoint) -> Result<Self> {
         let refuse = |why: String| Error::Refused {
             socket: socket.clone(),
@@ -71,17 +73,19 @@ impl Daemon {
         self.client.clone()
     }
 
-    /// For the daemon's other doors.
+    /// Returns the connection, for clients of the daemon's other gRPC services.
     pub fn channel(&self) -> Channel {
         self.channel.clone()
     }
 
+    /// Returns the status of the whole cluster.
     pub async fn cluster(&self) -> Result<ClusterStatus> {
         self.answer(ANSWER_WITHIN, self.client().get_cluster_status(ClusterStatusRequest {}))
             .await
     }
 
-    /// Stores orders on a quorum, and gives them a moment to take effect.
+    /// Stores an operator's orders, such as a stop or a drain, on a quorum. It then waits a moment for them to take
+    /// effect.
     pub async fn give(&self, request: OrderRequest) -> Result<OrderAnswer> {
         let answer = self.store(request).await?;
         tokio::time::sleep(TAKES_EFFECT_WITHIN).await;
@@ -94,7 +98,7 @@ impl Daemon {
             .await
     }
 
-    /// Moves the role, passes each step to `show`, and returns the new active node.
+    /// Performs a switchover, passes each step to `show`, and returns the name of the new active node.
     pub async fn switch_over(&self, request: SwitchoverRequest, show: &dyn Fn(&str) -> Result<()>) -> Result<String> {
         // The first answer may wait for the first step.
         let mut events = self
@@ -111,7 +115,7 @@ impl Daemon {
         }
     }
 
-    /// The answer to one call, within `limit`.
+    /// Awaits the answer to one call, for at most `limit`.
     pub async fn answer<T>(
         &self,
         limit: Duration,
@@ -127,7 +131,8 @@ impl Daemon {
         }
     }
 
-    /// The next event of a stream, within `limit`; the stream's end is an error, for each ends with a last event.
+    /// Awaits the next event of a stream, for at most `limit`. The end of the stream is an error, because the caller
+    /// stops reading at the last event.
     pub async fn next<T>(&self, limit: Duration, events: &mut Streaming<T>) -> Result<T> {
         match tokio::time::timeout(limit, events.message()).await {
             Ok(Ok(Some(event))) => Ok(event),
@@ -145,7 +150,7 @@ impl Daemon {
     fn failed(&self, status: &tonic::Status) -> Error {
         let socket = self.socket.clone();
         match (status.code(), status.message()) {
-            // The transport's own words for a daemon that went away in the middle.
+            // A status with a source comes from the transport, and means that the daemon went away during the call.
             (Code::Unavailable | Code::Unknown | Code::Cancelled, _) if status.source().is_some() => {
                 Error::CutShort { socket }
             }
@@ -164,7 +169,8 @@ impl Daemon {
 /// The command of the procedure that this process is running. A process runs one at a time.
 static PROCEDURE: Mutex<Option<String>> = Mutex::new(None);
 
-/// Runs `work`. The history attributes its requests to the procedure instead of the operator.
+/// Runs `work` on behalf of a procedure. The cluster's event history then attributes its requests to that procedure
+/// instead of the operator.
 pub(crate) fn on_behalf_of<T>(procedure: &str, work: impl FnOnce() -> T) -> T {
     let set = |command| std::mem::replace(&mut *PROCEDURE.lock().unwrap_or_else(PoisonError::into_inner), command);
     let outer = set(Some(procedure.to_owned()));
@@ -180,7 +186,7 @@ pub(crate) fn identify(endpoint: Endpoint) -> Endpoint {
     named.unwrap_or(endpoint)
 }
 
-/// Returns the way to a peer's control port, for a command that acts as this node.
+/// Returns the route to a peer's control port, for a command that connects with this node's certificate.
 pub(crate) fn route(config: &Config, peer: &Node) -> anyhow::Result<Route> {
     Ok(Route {
         tls: config.tls.client()?,
@@ -190,6 +196,7 @@ pub(crate) fn route(config: &Config, peer: &Node) -> anyhow::Result<Route> {
     })
 }
 
+/// Explains why the connection to the socket has failed, and what the operator can do.
 fn no_daemon(socket: PathBuf, error: &tonic::transport::Error) -> Error {
     let cause = io_cause(error);
     let (why, advice) = match cause.map(io::Error::kind) {
@@ -225,7 +232,7 @@ fn no_daemon(socket: PathBuf, error: &tonic::transport::Error) -> Error {
     Error::NoDaemon { socket, why, advice }
 }
 
-/// A configuration that this user may not see counts as present.
+/// Returns true if this server has a configuration. One that this user may not see counts as present.
 fn is_set_up() -> bool {
     Path::new(defaults::CONFIG_FILE).try_exists().unwrap_or(true)
 }
@@ -241,7 +248,7 @@ fn io_cause(error: &tonic::transport::Error) -> Option<&io::Error> {
     None
 }
 
-/// Runs a conversation with the daemons on a runtime of its own.
+/// Runs async requests to the daemons from synchronous code, on a runtime of their own.
 pub fn block_on<T, E: From<Error>>(work: impl Future<Output = std::result::Result<T, E>>) -> std::result::Result<T, E> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

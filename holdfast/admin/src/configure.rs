@@ -1,13 +1,14 @@
-//! Applies a configuration to all nodes.
+//! The client's side of `holdfast config apply`: its time limit, and the description of what has failed on which node.
 
 use std::time::Duration;
 
 use holdfast_proto::configure::ApplyAnswer;
 
-/// The daemon waits up to ten minutes for units that must stop.
+/// The time limit for applying a configuration. The daemon waits up to ten minutes for units that must stop.
 pub const WITHIN: Duration = Duration::from_secs(12 * 60);
 
-/// What went wrong, followed by the state in which that leaves the nodes. Empty after a success.
+/// Returns a line for each failure, and then one about the state in which that leaves the nodes. The list is empty
+/// after a success.
 pub fn problems(answer: &ApplyAnswer) -> Vec<String> {
     let mut problems = Vec::new();
     for node in &answer.nodes {

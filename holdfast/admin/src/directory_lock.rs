@@ -1,6 +1,7 @@
-//! Keeps two imports or restores out of one directory.
+//! Keeps two imports or restores from working in the same directory at once.
 //!
-//! The lock is on a file of root's, because any user who can read a directory can lock that.
+//! The lock is on a separate file that belongs to root. A lock on the directory itself could be taken by any user who
+//! can read it.
 
 use std::fs::File;
 use std::io;
@@ -11,7 +12,7 @@ use rustix::fs::{FlockOperation, OFlags, flock};
 
 const LOCKS: &str = "/run/holdfast-locks";
 
-/// Returns `None` if another process has the lock. It lasts until the file is closed.
+/// Locks the directory until the returned file is closed. Returns `None` if another process has the lock.
 pub(crate) fn take(directory: &RootedPath) -> io::Result<Option<File>> {
     let (locks, found) = (RootedPath::anywhere(LOCKS.as_ref())?, directory.metadata()?);
     locks.create_directory()?;

@@ -1,9 +1,10 @@
-//! `holdfast export`: a stopped node's store as a plain tree, with nothing but that node's disk.
+//! `holdfast export`: writes the files in a stopped node's store as a plain directory tree, without a daemon or peers.
 //!
-//! The store is left as it is but for one thing: entries of its log that are committed for sure and not applied
-//! yet are applied, as its daemon would do at the next start. Nothing is appended, trimmed or checkpointed, and the
-//! mark of a clean stop stays. A store whose resync is unfinished gives the state that it has kept from before. Any
-//! other store that cannot be opened gives its files as they are on the disk, with a warning that they are no state.
+//! The only change to the store is that log entries which are known to be committed are applied, as the daemon would do
+//! at its next start. Nothing is appended, trimmed or checkpointed, and the clean shutdown marker stays.
+//!
+//! If the store's resync is unfinished, the export has the state that it has kept from before the resync. Any other
+//! store that cannot be opened is exported as it is on the disk, with a warning that this is not a consistent state.
 
 mod tree;
 
@@ -32,10 +33,11 @@ use tree::Tree;
 use crate::kept::{self, KeptStore};
 use crate::{Observer, escape};
 
-/// Bytes of the log that are applied at once.
+/// The number of bytes of the log that are read or applied at once.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Returns what was written, and the log entry that it corresponds to.
+/// Exports the store into the new or empty directory `out`. Returns what was written, and the log index that it
+/// corresponds to.
 pub fn run(config: &holdfast_config::Config, out: &Path, observer: &dyn Observer) -> anyhow::Result<(Done, LogIndex)> {
     let store = &config.store.path;
     let _held_until_the_end = lock(store)?;
@@ -78,7 +80,8 @@ pub fn run(config: &holdfast_config::Config, out: &Path, observer: &dyn Observer
     Ok((done, at))
 }
 
-/// As the daemon does it: two processes on one store would destroy it.
+/// Takes the store's lock as the daemon does, because two processes on one store would destroy it. Returns `None` if
+/// the store has no lock file.
 pub fn lock(store: &Path) -> anyhow::Result<Option<StoreLock>> {
     let path = store.join("lock");
     // No daemon has ever run on a store without this file.
@@ -98,21 +101,27 @@ pub fn lock(store: &Path) -> anyhow::Result<Option<StoreLock>> {
     }
 }
 
+/// How far a store could be opened.
 enum Found {
+    /// The store was opened normally, with its log.
     Whole(Box<Opened<RealDisk, Rocks>>),
+    /// The store's resync is unfinished, and this is the state that it has kept from before.
     Kept(Box<KeptStore>),
-    /// What the metadata store holds, which is at this entry.
+    /// The store was opened without its log. The index is that of the last entry in its metadata.
     AsItLies(Arc<RealStore>, LogIndex),
 }
 
-/// What there is to write.
+/// The state that is exported.
 struct Content {
     store: Arc<RealStore>,
+    /// The log index of that state.
     at: LogIndex,
-    /// Where the log ends.
+    /// The last index in the log.
     last: LogIndex,
+    /// The files that the entries after `at` change. See `files_changed_after`.
     unsettled: HashSet<Ino>,
     problems: u64,
+    /// True if the files may be from different times, so that they correspond to no log index.
     is_mixture: bool,
 }
 
@@ -145,7 +154,8 @@ impl Content {
     }
 }
 
-/// A store that its daemon would refuse may be all that is left, so what is in the way is told, and gone past.
+/// Opens the store as well as it can be opened. A store that its daemon would refuse may be all that is left, so each
+/// obstacle is reported and the next way is tried.
 fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) -> anyhow::Result<Found> {
     let disk = RealDisk::open(store).with_context(|| format!("opening the store directory {}", escape::path(store)))?;
     let Some(identity) = Identity::read(&disk)? else {
@@ -157,7 +167,8 @@ fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) 
     identity.must_be(cluster, node)?;
     let meta = || Rocks::open(&store.join("meta"));
     let open = || anyhow::Ok(open::open_to_read(disk.clone(), meta()?, identity.clone()));
-    // The store is closed again unless it is consistent, because the kept state needs its metadata database.
+    // First try the normal way. A store that is not consistent yet after a resync is closed again, because opening the
+    // kept state needs its metadata database.
     if let Ok(opened) = open()?
         && known_committed(&opened).map_or(true, |known| known >= identity.joined)
     {
@@ -168,6 +179,7 @@ fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) 
         Ok(None) => {}
         Err(error) => observer.note(&format!("the state from before the resync cannot be read: {error:#}")),
     }
+    // There is no kept state, so even an inconsistent store has to be used. As a last resort, ignore the log.
     let why = match open()? {
         Ok(opened) => return Ok(Found::Whole(Box::new(opened))),
         Err(why) => why,
@@ -181,6 +193,7 @@ fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) 
     Ok(Found::AsItLies(content, at))
 }
 
+/// Applies the committed log entries. A failure is reported and counted, and the export goes on with what there is.
 fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content {
     let mut problems = 0;
     let without_hashes = |error: StoreError| {
@@ -208,6 +221,7 @@ fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content 
         ));
         HashSet::new()
     });
+    // A resynced store is consistent only from the entry at which its resync ended.
     let whole = opened.identity.joined;
     let is_mixture = has_ended_early || at < whole;
     if at < whole {
@@ -229,6 +243,7 @@ fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content 
 
 /// Returns the last entry that this node knows to be committed.
 fn known_committed(opened: &Opened<RealDisk, Rocks>) -> Result<LogIndex, StoreError> {
+    // No leader can replace the end of the log of a store that never rejoins the cluster, so all of it counts.
     let committed = if never_rejoins(opened.store.data.disk(), &opened.identity)? {
         opened.recovered.last
     } else {
@@ -237,8 +252,9 @@ fn known_committed(opened: &Opened<RealDisk, Rocks>) -> Result<LogIndex, StoreEr
     Ok(committed.max(open::stored(&opened.store)?).max(opened.checkpoint))
 }
 
-/// Applies what this node knows to be committed; it may have been applied before the stop, in part.
-/// `without_hashes` decides whether to go on if the hashes of the entries cannot be loaded.
+/// Applies all entries that this node knows to be committed, and returns the index of the last one. Some of them may
+/// have been applied before the stop. `without_hashes` decides whether to go on if the hashes of the entries cannot be
+/// loaded.
 pub(crate) fn redo(
     opened: &Opened<RealDisk, Rocks>,
     without_hashes: impl FnOnce(StoreError) -> Result<(), StoreError>,
@@ -246,7 +262,7 @@ pub(crate) fn redo(
     let Opened { store, log, redo, .. } = opened;
     let known = known_committed(opened)?;
     let mut applier = Applier::new(store.clone(), *redo)?;
-    // Applying may publish a checkpoint, which stores the hashes.
+    // The hashes are loaded first, because applying may publish a checkpoint, which stores them.
     store.begin_ancestry(&log.reader()).or_else(without_hashes)?;
     while store.applied() < known {
         let read = log
@@ -262,8 +278,8 @@ pub(crate) fn redo(
     Ok(known)
 }
 
-/// Files that entries behind the known ones change. These may have been applied too before a crash, so that a block
-/// that doesn't fit its checksum may hold their bytes.
+/// Returns the files that the log entries after `at` change. Those entries may have been applied before a crash, so a
+/// block of these files that does not match its checksum may hold their data.
 pub(crate) fn left_out(opened: &Opened<RealDisk, Rocks>, at: LogIndex) -> anyhow::Result<HashSet<Ino>> {
     let mut files = HashSet::new();
     let mut next = at.next();
@@ -274,7 +290,7 @@ pub(crate) fn left_out(opened: &Opened<RealDisk, Rocks>, at: LogIndex) -> anyhow
             .read(next, opened.recovered.last.next(), BATCH_BYTES)?
         {
             next = entry.index.next();
-            // Of an entry that can't be read nothing was applied.
+            // An entry that cannot be decoded has not been applied.
             let effects = Entry::decode(entry.index, &entry.data).map_or_else(|_| Vec::new(), |entry| entry.effects);
             files.extend(effects.iter().filter_map(|effect| match effect {
                 Effect::Write { ino, .. }
@@ -288,8 +304,11 @@ pub(crate) fn left_out(opened: &Opened<RealDisk, Rocks>, at: LogIndex) -> anyhow
     Ok(files)
 }
 
-/// Closed to others until its root's own mode is set, at the end. Open from the beginning: whatever fails of writing back is told
-/// to who syncs through it.
+/// Creates the output directory, or checks that it is empty. It is closed to other users until the export sets its mode
+/// at the end.
+///
+/// Also returns an open descriptor for the final `syncfs`, which reports only the write errors since the descriptor was
+/// opened.
 fn make_empty(out: &Path) -> anyhow::Result<(RootedPath, File)> {
     let create = |path: RootedPath| path.create_directories(&mut |_| Ok(())).and_then(|()| path.to_root());
     let root = RootedPath::anywhere(out).and_then(create);

@@ -1,4 +1,4 @@
-//! Reads the cluster's history from the daemon.
+//! Reads the cluster's event history from the daemon.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -12,16 +12,19 @@ use crate::client::{ANSWER_WITHIN, Daemon};
 use crate::clock::Stopwatch;
 use crate::error::Result;
 
-/// Reads the history and then its changes. Each event is handed out once, whatever is revised or read again.
+/// Reads the events so far, and then follows the new ones. `take` returns each event only once, even if it is revised
+/// or read again.
 #[derive(Default)]
 pub struct Feed {
     cursor: Option<Cursor>,
-    /// Each waiting event, and since when it has been provisional.
+    /// The events that have been read but not taken, by id. An event is *provisional* if a revision is expected within
+    /// seconds, and then has the time since it was read.
     waiting: HashMap<String, (Event, Option<Stopwatch>)>,
     handed_out: HashSet<String>,
 }
 
 impl Feed {
+    /// Reads the events since the last call. The daemon may wait up to `wait` for a new one.
     pub async fn read(&mut self, daemon: &Daemon, wait: Duration) -> Result<()> {
         let mut client = EventsClient::new(daemon.channel());
         loop {

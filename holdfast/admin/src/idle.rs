@@ -1,5 +1,7 @@
-//! `--when-idle`: a command waits until the PBX has no calls. The register shows it meanwhile. Ending the command
-//! cancels it, and so does any later order about the PBX.
+//! `--when-idle`: makes a command wait until the PBX has no calls.
+//!
+//! Meanwhile the command is in the *register*, the values that the nodes share outside the log, so that the status
+//! shows it. Ending the command cancels the wait, and so does any later order about the PBX.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,11 +25,11 @@ const ANNOUNCE_WITHIN: Duration = Duration::from_secs(10);
 /// The node whose PBX a command interrupts.
 #[derive(Clone, Copy)]
 pub enum Interrupts<'a> {
-    /// This is the node that is active at first. If another takes over meanwhile, the command is cancelled.
+    /// The node that is active when the wait begins. If another takes over meanwhile, the command is cancelled.
     Active,
     /// Like `Active`, for a switchover to this node.
     ActiveFor(&'a str),
-    /// There is nothing to wait for while this node is a standby.
+    /// This node. There is nothing to wait for while it is a standby.
     Node(&'a str),
 }
 
@@ -49,7 +51,8 @@ fn cancelled(why: impl Into<String>) -> Error {
     Error::NotIdle { why: why.into() }
 }
 
-/// Puts the command into the register until the returned stream is dropped. An older daemon cannot do that.
+/// Puts the command into the register until the returned stream is dropped. Also returns its revision there. Returns
+/// `None` if the daemon is of an older release, which cannot do that.
 async fn announce(daemon: &Daemon, command: &str) -> Result<Option<(u64, Streaming<Order>)>> {
     let mut client = WaitingOrdersClient::new(daemon.channel());
     let call = async {
@@ -68,6 +71,7 @@ async fn announce(daemon: &Daemon, command: &str) -> Result<Option<(u64, Streami
     )))
 }
 
+/// Polls the status until there are no calls. `shown` is the last reason for waiting that was shown.
 async fn poll(
     daemon: &Daemon,
     command: &str,
@@ -79,6 +83,8 @@ async fn poll(
     loop {
         let status = daemon.cluster().await?;
         let cluster = Cluster::of(&status);
+
+        // End the wait if the command would not interrupt the PBX, or if another node has taken over.
         match (cluster.active().map(|node| node.name), interrupts) {
             (_, Interrupts::ActiveFor(to)) if cluster.nodes.iter().all(|node| node.name != to) => {
                 return Err(cancelled(format!(
@@ -92,6 +98,9 @@ async fn poll(
             }
             _ => {}
         }
+
+        // Only the orders after `revision` cancel the wait. That is the revision of the command's own announcement, or
+        // else the latest one when the wait began.
         let latest = cluster.orders.by_key.values().map(|order| order.revision).max();
         if let Some((key, order)) = orders::cancelled_by(&cluster.orders, *revision.get_or_insert(latest.unwrap_or(0)))
         {
@@ -116,6 +125,8 @@ async fn poll(
                 None => format!("the number of calls is unknown, because {}", calls.unknown_because),
             },
         };
+
+        // The command is announced only once it really has to wait.
         if shown.is_empty() {
             announced = announce(daemon, command).await?;
         }

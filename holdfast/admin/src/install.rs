@@ -45,6 +45,7 @@ pub fn lock(into: &Path) -> Result<std::fs::File> {
     Ok(directory)
 }
 
+/// Fails if the directory already has a node's configuration or credentials.
 pub fn refuse_existing(into: &Path) -> Result<()> {
     for path in [CONFIG, "ca.pem", "node.pem", "node.key"].map(|name| into.join(name)) {
         ensure!(
@@ -57,7 +58,8 @@ pub fn refuse_existing(into: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes the files, and removes those that it wrote unless the daemon would accept them and `check` passes.
+/// Writes the files into the directory, and returns the loaded configuration. If that is not valid or `check` fails, it
+/// removes the files that it has written.
 #[expect(
     clippy::disallowed_methods,
     reason = "it is in the configuration or the installation"
@@ -109,11 +111,14 @@ pub fn offer_ports(config: &Config, confirm: impl FnOnce(&str) -> Result<bool>, 
 const EQUIP_ATTEMPTS: usize = 10;
 const EQUIP_PAUSE: std::time::Duration = std::time::Duration::from_secs(3);
 
-/// Fetches the units' files and firewall services from the active node, and returns a sentence about each change.
+/// Fetches the units' files and firewall services from the active node, and returns a sentence about each change. A
+/// failure becomes a warning among those sentences.
 ///
-/// A server that `is_new` has its files replaced, and waits until the active node's firewall admits its address.
+/// If this server `is_new`, its own files are replaced. It then also retries for longer, until the active node's
+/// firewall admits its address.
 pub fn equip(config: &Config, is_new: bool) -> Vec<String> {
     let (nodes, mut outcome) = (Nodes(config), Ok(Vec::new()));
+    // The two peers are asked in turn which node is active. Without any unit there is nothing to fetch.
     let peers = (0..3).filter(|node| *node != config.this && !config.own_units().is_empty());
     for (attempt, asked) in peers.cycle().take(if is_new { EQUIP_ATTEMPTS } else { 2 }).enumerate() {
         if attempt >= 2 {
@@ -137,7 +142,8 @@ pub fn equip(config: &Config, is_new: bool) -> Vec<String> {
     })
 }
 
-/// Enables and starts the services, or tells the operator to if systemd would not use this configuration.
+/// Enables and starts the services. With `by_hand`, or if systemd would not use this configuration, it tells the
+/// operator what to run instead.
 pub fn start(config: &Config, with_backups: bool, by_hand: bool, say: Show<'_>) -> Result<()> {
     for line in survey::prepare_or_warn(config) {
         say(&escape::printable(&line))?;
@@ -156,6 +162,7 @@ pub fn start(config: &Config, with_backups: bool, by_hand: bool, say: Show<'_>) 
             escape::path(&config.file)
         ))?);
     }
+    // A store in another place may be on a volume of its own, which systemd must mount before it starts the daemon.
     if !config.store.path.starts_with(Store::default().path) {
         let text = format!("[Unit]\nRequiresMountsFor={:?}\n", config.store.path).replace('%', "%%");
         files::install(
@@ -167,7 +174,7 @@ pub fn start(config: &Config, with_backups: bool, by_hand: bool, say: Show<'_>) 
     systemctl::control(&words[1..3], &words[3..]).map_err(|error| anyhow!("{error}\nThe configuration is installed. See `journalctl -u holdfast -u vip-agent`, fix the cause and run `{line}`."))
 }
 
-/// Returns true if a host accepts or refuses a connection to the address.
+/// Returns true if a host has this address, which shows in a connection to it being accepted or refused.
 pub fn answers(address: IpAddr) -> Result<bool> {
     let to = SocketAddr::new(address, crate::enrolment::PORT);
     let connected = block_on(async { anyhow::Ok(connect(any_address(address), to).await) })?;
@@ -176,6 +183,7 @@ pub fn answers(address: IpAddr) -> Result<bool> {
         .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused))
 }
 
+/// Returns the unspecified address of the same IP version.
 pub fn any_address(like: IpAddr) -> IpAddr {
     if like.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
@@ -184,12 +192,15 @@ pub fn any_address(like: IpAddr) -> IpAddr {
     }
 }
 
-/// Returns true if a host has the address, which the cluster would take from it. A host behind a firewall still answers ARP.
+/// Returns true if a host already has the address, so that the cluster would take it from that host. This also looks at
+/// the ARP table, because a host behind a firewall still answers ARP.
 pub fn is_in_use(vip: IpAddr) -> Result<bool> {
-    // The kernel may remember a holder that has died. Without `ip`, that entry counts until it expires.
+    // The kernel may remember a holder that has died, so its entry is flushed first. Without `ip`, that entry counts
+    // until it expires.
     let _ = run(&["ip", "neighbour", "flush", "to", &vip.to_string()]);
     let answers = answers(vip)?;
     let neighbors = std::fs::read_to_string("/proc/net/arp").unwrap_or_default();
+    // The flag 0x2 marks a complete entry.
     Ok(answers
         || neighbors
             .lines()

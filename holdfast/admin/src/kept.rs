@@ -1,4 +1,5 @@
-//! The state that a node has kept from before an unfinished resync, as `export` and `recover` use it.
+//! Opens and describes the *kept state* of a store, for `export` and `recover`. During a resync, a store is a mixture
+//! of old and new data, so the node keeps its last consistent state until the resync has finished.
 
 use std::path::Path;
 
@@ -13,12 +14,12 @@ use crate::words;
 
 pub(crate) type KeptStore = Kept<RealDisk, Rocks>;
 
-/// The store's metadata database must not be open.
+/// Opens the kept state, if the store has one. The store's metadata database must not be open.
 pub(crate) fn open(store: &Path, disk: RealDisk, identity: Identity) -> Result<Option<KeptStore>> {
     Ok(Kept::open(disk, Rocks::open(&store.join("meta"))?, identity)?)
 }
 
-/// Says where the state ends and how old it is.
+/// Returns a clause that says where the state ends and how old it is.
 pub(crate) fn describe(record: &KeptRecord) -> String {
     let (clock, changed_unix_s) = (Clock::read(), record.changed_unix_s);
     format!(

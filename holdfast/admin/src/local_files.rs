@@ -1,4 +1,7 @@
 //! Fetches the files that were changed in a node's local directories, and copies them into the replicated ones.
+//!
+//! On the active node, a *bind* mounts a replicated directory over a local one. What is changed in the local directory,
+//! as on a standby, therefore does not reach the PBX. `holdfast_host::local_changes` finds those changes.
 
 use std::ffi::OsStr;
 use std::fs::Metadata;
@@ -19,15 +22,17 @@ use rustix::fs::{FileType, OFlags, RenameFlags};
 use crate::client::ANSWER_WITHIN;
 use crate::nodes::{CHANGE_WITHIN, Nodes};
 
-/// The local directories of the node at this position.
+/// Access to the local directories of the node with this position in the configuration.
 pub struct LocalFiles<'a>(pub &'a Nodes<'a>, pub usize);
 
 impl LocalFiles<'_> {
+    /// Returns the files that have been changed there.
     pub async fn list(&self) -> Result<Changes> {
         let request = async |to| LocalFilesClient::new(to).list(ListRequest {}).await;
         Ok(self.0.call(self.1, CHANGE_WITHIN, request).await?.into_inner())
     }
 
+    /// Stops reporting these files until they change again.
     pub async fn dismiss(&self, changes: Vec<Change>) -> Result<()> {
         let request = async |to| LocalFilesClient::new(to).dismiss(Changes { changes, omitted: 0 }).await;
         self.0.call(self.1, CHANGE_WITHIN, request).await.map(drop)
@@ -48,6 +53,7 @@ impl LocalFiles<'_> {
         Ok(self.0.call(self.1, 6 * ANSWER_WITHIN, request).await?.into_inner().data)
     }
 
+    /// Reads the local file in parts, until what was read has the digest that was listed for the change.
     async fn fetch(&self, change: &Change, out: &mut impl Write) -> Result<()> {
         let mut hasher = blake3::Hasher::new();
         while hasher.finalize().to_string() != change.digest {
@@ -59,7 +65,8 @@ impl LocalFiles<'_> {
         Ok(())
     }
 
-    /// Replaces the replicated file atomically, on the active node. What it replaces is first copied below `kept`.
+    /// Replaces the replicated file with the local one, atomically. This must run on the active node. The replaced file
+    /// is first copied below `kept`.
     pub async fn copy(&self, change: &Change, kept: &RootedPath) -> Result<()> {
         let mount = RootedPath::open_root(&self.0.0.mount.path)?;
         let target = mount
@@ -81,7 +88,8 @@ impl LocalFiles<'_> {
         Ok(target.sync_parent()?)
     }
 
-    /// A file keeps the owner of the one that it replaces, and gives others only the rights that both files give them.
+    /// Creates the file or link `new` with the local content. A file keeps the owner of the one that it replaces, and
+    /// gives other users only the rights that both files give them.
     async fn create(&self, change: &Change, new: &RootedPath, replaced: Option<Metadata>) -> Result<()> {
         let mut like = change.access.unwrap_or_default();
         if FileType::from_raw_mode(like.mode) == FileType::Symlink {
@@ -93,6 +101,7 @@ impl LocalFiles<'_> {
             return Ok(link.set_owner(like.uid, like.gid)?);
         }
         if let Some(old) = replaced {
+            // If the groups differ, the members of the old group have the local file's rights for others.
             let group = if old.gid() == like.gid {
                 like.mode & 0o070
             } else {

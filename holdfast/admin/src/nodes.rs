@@ -1,5 +1,5 @@
-//! Asks any of the three nodes, by its position in the configuration. Peers are asked directly, because the local
-//! daemon may be restarting, or be too old to pass on what they answer.
+//! Sends requests to any of the three nodes, which are named by their positions in the configuration. A peer is asked
+//! directly, because the local daemon may be restarting, or be too old to pass on its answer.
 
 use std::error::Error as _;
 use std::time::Duration;
@@ -24,21 +24,23 @@ use tonic::{Code, Status};
 use crate::client::{ANSWER_WITHIN, Daemon, identify, route};
 use crate::words;
 
-/// A change may wait for systemd to stop a service.
+/// The time limit for a request that changes a node, which may wait for systemd to stop a service.
 pub(crate) const CHANGE_WITHIN: Duration = Duration::from_secs(300);
-/// The PBX's images have several gigabytes.
+/// The time limit for `equip`. It is long because the PBX's container images have several gigabytes.
 const EQUIP_WITHIN: Duration = Duration::from_secs(7200);
-/// A node that leaves a ping on the request's connection unanswered for `PING_WITHIN` has died.
+/// How often a request's connection is pinged.
 const PING_EVERY: Duration = Duration::from_secs(1);
+/// A node that leaves a ping unanswered for this long counts as dead.
 const PING_WITHIN: Duration = Duration::from_secs(10);
 
-/// Makes a connection end when its node dies.
+/// Turns on pings, so that a connection ends when its node dies.
 fn watch(endpoint: Endpoint) -> Endpoint {
     identify(endpoint)
         .http2_keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(PING_WITHIN)
 }
 
+/// The nodes of this configuration.
 pub struct Nodes<'a>(pub &'a Config);
 
 impl Nodes<'_> {
@@ -70,6 +72,7 @@ impl Nodes<'_> {
         .await
     }
 
+    /// Gives the node what a future configuration needs, without touching a running PBX. Returns the node's notes.
     pub(crate) async fn equip(&self, node: usize, request: MigrateRequest) -> Result<Vec<String>> {
         let answer = self
             .call(node, EQUIP_WITHIN, async |to| {
@@ -82,7 +85,7 @@ impl Nodes<'_> {
     /// Writes files next to the node's configuration. Returns a sentence about where it keeps the previous ones.
     #[doc(hidden)]
     pub async fn replace_files(&self, node: usize, files: Vec<SharedFile>) -> Result<Vec<String>> {
-        // An older release would ignore the flag, and refuses the empty configuration instead.
+        // An older release ignores the flag. It then refuses the request, because the configuration in it is empty.
         let request = MigrateRequest {
             files,
             only_update_profile: true,
@@ -119,6 +122,7 @@ impl Nodes<'_> {
         Ok(self.call(node, CHANGE_WITHIN, request).await?.into_inner())
     }
 
+    /// Takes a standby out of the cluster for good. With `check_only`, it only checks that this is possible.
     pub(crate) async fn dismiss(&self, node: usize, check_only: bool) -> Result<()> {
         let request = async |to| {
             MachineClient::new(to)
@@ -146,6 +150,8 @@ impl Nodes<'_> {
         self.call(self.active().await?, CHANGE_WITHIN, request).await
     }
 
+    /// Returns what `archive.keep_for` would delete. With `confirmed`, the policy of an earlier answer, it confirms
+    /// that.
     pub async fn review_retention(&self, confirmed: Option<ExpiryPolicy>) -> Result<Reviewed> {
         self.review(ReviewRequest {
             confirmed,
@@ -159,6 +165,7 @@ impl Nodes<'_> {
         let request = async |to| {
             let mut answers = RetentionClient::new(to).review(request).await?.into_inner();
             let answer = answers.message().await?;
+            // The stream has one message. It is read to its end, so that an error after the message is not missed.
             answers.message().await.map(|_| answer)
         };
         self.ask_active(request).await?.context("the answer is empty")
@@ -176,7 +183,8 @@ impl Nodes<'_> {
 
     /// Sends one request, and waits for its answer for at most `limit`. It ends earlier if the node dies.
     ///
-    /// Only the request's own connection tells that. A node that reloads its firewall takes no new connections meanwhile.
+    /// Only pings on the request's own connection detect that. A new connection would prove nothing, because a node
+    /// accepts none while it reloads its firewall.
     pub(crate) async fn call<T>(
         &self,
         node: usize,

@@ -13,6 +13,7 @@ pub trait Observer: Sync {
     fn shows_progress(&self) -> bool;
 }
 
+/// An observer that discards everything.
 pub(crate) struct Silent;
 
 impl Observer for Silent {

@@ -1,4 +1,5 @@
-//! Waits for the cluster to reach a state. The judgements are pure functions of its status.
+//! Waits for a command's outcome, such as a PBX that serves. A *judge* is a pure function that turns the cluster's
+//! status into a [`State`], and a [`Waiter`] polls the status until those states end the wait.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,22 +16,27 @@ use crate::error::{Error, Result};
 use crate::escape::printable;
 
 pub const POLL: Duration = Duration::from_millis(200);
-/// The peers' reports lag, and a program may exit right after its start, so a good state must last this long.
+/// How long a good state must last. The peers' reports lag, and a program may exit right after its start.
 const STEADY_FOR: Duration = Duration::from_secs(2);
 /// A takeover has failed when no unit has been starting for this long.
 const STALLED_FOR: Duration = Duration::from_secs(30);
-/// The units' own timeouts usually end a start earlier, but they do not apply during maintenance.
+/// The longest wait for a start. The units' own timeouts usually end it earlier, but they do not apply during
+/// maintenance.
 const START_WITHIN: Duration = Duration::from_secs(20 * 60);
 
-/// Each variant has a clause for the operator, which may be empty on success.
+/// How far the cluster is from the wanted state. Each variant has a text for the operator, which may be empty on
+/// success.
 #[derive(Debug, PartialEq)]
 pub enum State {
-    /// There is nothing to wait for.
+    /// There is nothing to wait for, so the wait succeeds at once.
     Settled(String),
-    /// This is the wanted state, provided that it lasts.
+    /// This is the wanted state. The wait succeeds once it has lasted for `STEADY_FOR`.
     Good(String),
+    /// The cluster is making progress.
     Starting(String),
+    /// Nothing visible is under way, but the wanted state may still come.
     Stalled(String),
+    /// The wanted state will not come, so the wait fails at once.
     Failed(String),
 }
 
@@ -45,7 +51,7 @@ impl State {
         }
     }
 
-    /// Returns the state of a condition that may still come true.
+    /// Returns `Settled` if the condition is met, and otherwise `Stalled` with this reason.
     pub fn once(is_met: bool, otherwise: impl Into<String>) -> Self {
         if is_met {
             Self::MET
@@ -55,12 +61,14 @@ impl State {
     }
 }
 
-/// Decides when a wait ends. Times count from its beginning.
+/// Decides when a wait ends. All times count from the beginning of the wait.
 pub struct Waiter {
     timeout: Duration,
+    /// For how long the state may stay `Stalled`.
     stalled_max: Duration,
     good_since: Option<Duration>,
     stalled_since: Option<Duration>,
+    /// The last reason for waiting that was shown.
     shown: String,
 }
 
@@ -75,7 +83,8 @@ impl Waiter {
         }
     }
 
-    /// Waits for as long as something is starting, and otherwise for `patience`.
+    /// Returns a waiter that waits up to `START_WITHIN` while something is starting, and for `patience` while nothing
+    /// is.
     #[doc(hidden)]
     pub fn for_start(patience: Duration) -> Self {
         Self {
@@ -84,7 +93,7 @@ impl Waiter {
         }
     }
 
-    /// Does what `for_start` does, without any limit while something is under way.
+    /// Like `for_start`, but without any limit while something is under way.
     #[doc(hidden)]
     pub fn for_move(patience: Duration) -> Self {
         Self {
@@ -101,6 +110,7 @@ impl Waiter {
         (std::mem::replace(&mut self.shown, phase.clone()) != *phase).then(|| format!("Waiting: {}", printable(phase)))
     }
 
+    /// Takes the state at the time `now`. Returns the result if that ends the wait.
     pub(crate) fn step(&mut self, now: Duration, state: State) -> Option<Result<String>> {
         self.good_since = matches!(state, State::Good(_)).then_some(self.good_since.unwrap_or(now));
         self.stalled_since = matches!(state, State::Stalled(_)).then_some(self.stalled_since.unwrap_or(now));
@@ -120,7 +130,8 @@ impl Waiter {
         Some(Err(Error::NotReached { why: printable(&why) }))
     }
 
-    /// Polls the daemon, which may be restarting, and passes each new state to `show`.
+    /// Polls the daemon until the wait ends, and passes each new reason for waiting to `show`. A daemon that does not
+    /// answer counts as `Stalled`, because it may be restarting.
     pub async fn run(
         mut self,
         socket: &Path,
@@ -146,9 +157,10 @@ impl Waiter {
     }
 }
 
-/// Prints or drops one line.
+/// A function that shows one line to the operator, or discards it.
 pub type Show<'a> = &'a dyn Fn(&str) -> Result<()>;
 
+/// Returns true if this user may not use the socket, so that waiting would not help.
 fn is_forbidden(socket: &Path) -> bool {
     rustix::fs::access(socket, rustix::fs::Access::WRITE_OK) == Err(rustix::io::Errno::ACCESS)
 }
@@ -164,7 +176,8 @@ pub async fn wait_for_takeover(socket: &Path, node: &str, timeout: Option<Durati
     waiter.run(socket, show, judge).await
 }
 
-/// Until the status has shown `node` as active, another active node may be an old report.
+/// Judges a takeover by `node`. Another active node is a failure only once the status has shown `node` as active, which
+/// `was_active` remembers. Until then it may be an outdated report.
 fn takeover(cluster: &Cluster<'_>, node: &str, was_active: &mut bool) -> State {
     let active = &cluster.status.active;
     *was_active |= active == node;
@@ -180,6 +193,7 @@ fn takeover(cluster: &Cluster<'_>, node: &str, was_active: &mut bool) -> State {
     }
 }
 
+/// Returns true if all critical units are healthy.
 pub fn is_healthy(agent: &AgentReport) -> bool {
     agent
         .units
@@ -200,7 +214,7 @@ pub(crate) fn kept_down(agent: &AgentReport) -> Option<&str> {
     })
 }
 
-/// Judges whether the active node does all that it should.
+/// Judges whether the active node serves: it can write, holds the VIP if there is one, and its PBX is healthy.
 pub(crate) fn service(cluster: &Cluster<'_>) -> State {
     let Some(node) = cluster
         .active()
@@ -257,7 +271,8 @@ pub(crate) fn service(cluster: &Cluster<'_>) -> State {
     }
 }
 
-/// Returns a standby whose probe of the PBX's present run passes.
+/// Returns a standby that confirms from outside that the PBX answers. Its probe must pass, and refer to the active
+/// node's current term and current run of passes, so that an old result does not count.
 fn witness<'a>(cluster: &Cluster<'a>, active: &AgentReport) -> Option<&'a str> {
     let own = active.reach.as_ref()?;
     let sees = |node: &&holdfast_status::view::Node<'a>| {
@@ -279,7 +294,8 @@ pub(crate) fn every_node_ready(cluster: &Cluster<'_>) -> State {
         .unwrap_or(State::Good(String::new()))
 }
 
-/// A standby is ready if it could take over or only its priority prevents that, and the active node if it serves.
+/// Judges whether a node is ready. A standby is ready if it could take over, or if only its priority prevents that. The
+/// active node is ready if it serves.
 pub fn readiness(cluster: &Cluster<'_>, name: &str) -> State {
     let Some(node) = cluster.nodes.iter().find(|node| node.name == name) else {
         let names = Vec::from_iter(cluster.nodes.iter().map(|node| node.name)).join(", ");

@@ -1,4 +1,5 @@
-//! Judges whether the PBX works, could start again or has stopped. Procedures and the `pbx` commands share these.
+//! Judges from the cluster's status whether the PBX works, could start again or has stopped. The procedures and the
+//! `holdfast pbx` commands share these functions. `outcome` explains the `State` that they return.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::nodes::Nodes;
 use crate::outcome::{POLL, Show, State, Waiter, is_healthy, service};
 use crate::runner::Step;
 
-/// What the active node has found about itself that does not harm a running PBX, but keeps it from starting.
+/// The findings of the active node that do not harm a running PBX, but would keep it from starting again.
 const PREVENTS_START: [Finding; 4] = [
     Finding::OtherVersion,
     Finding::ImageMissing,
@@ -24,11 +25,13 @@ const PREVENTS_START: [Finding; 4] = [
     Finding::EngineDown,
 ];
 
-/// vip-agent checks its software every five seconds. If a check hangs, the last result must do.
+/// The longest wait for a new check of the software, which vip-agent makes every five seconds. If a check hangs, the
+/// last result is used.
 const SURVEYED_WITHIN: Duration = Duration::from_secs(15);
-/// A node that needs longer than this to become ready is worth a line in the status.
+/// The longest wait for the nodes to start and catch up. A node that needs longer is then shown as it is.
 const SETTLED_WITHIN: Duration = Duration::from_secs(30);
 
+/// Returns the report of the active node's vip-agent.
 fn agent<'a>(cluster: &'a Cluster<'_>) -> Option<&'a AgentReport> {
     cluster.active()?.agent()
 }
@@ -45,6 +48,8 @@ pub async fn surveyed_status(daemon: &Daemon) -> Result<ClusterStatus> {
     loop {
         let status = daemon.cluster().await?;
         let is_stale = Cluster::of(&status).active().is_some_and(|node| {
+            // A check is stale if it began before the first status, by that node's clock. 0 means that its time is
+            // unknown.
             let earlier = 1..*asked_unix_ms.get_or_insert(node.status.unix_ms);
             (node.agent())
                 .is_some_and(|it| !it.units.is_empty() && is_healthy(it) && earlier.contains(&it.surveyed_unix_ms))
@@ -56,7 +61,7 @@ pub async fn surveyed_status(daemon: &Daemon) -> Result<ClusterStatus> {
     }
 }
 
-/// Returns the status once no node is still starting or catching up, which is expected after a command has restarted it.
+/// Returns the status once no node is still starting or catching up, as a node does after a command has restarted it.
 pub async fn settled_status(config: &Config) -> anyhow::Result<ClusterStatus> {
     let began = Stopwatch::start();
     loop {
@@ -98,8 +103,9 @@ pub fn obstacle_to_start(cluster: &Cluster<'_>) -> Option<String> {
     ))
 }
 
-/// The test of success: the PBX serves, unless an operator keeps it stopped or there is none. A PBX that fails on one
-/// node may yet serve on another.
+/// Judges whether a command has succeeded: the PBX serves, unless an operator keeps it stopped or there is none.
+///
+/// Unlike `service`, this does not give up when the PBX fails on one node, because it may yet serve on another.
 pub(crate) fn serves(cluster: &Cluster<'_>) -> State {
     let is_upgrading = |agent: &AgentReport, it: &Notice| {
         it.id == Kind::UpgradeUnfinished
@@ -115,6 +121,7 @@ pub(crate) fn serves(cluster: &Cluster<'_>) -> State {
     }
 }
 
+/// Judges whether all units of the active node have stopped.
 pub(crate) fn has_stopped(cluster: &Cluster<'_>) -> State {
     let Some(node) = cluster.active() else {
         return State::Stalled("no node is active".to_owned());
@@ -150,7 +157,8 @@ async fn wait(socket: &Path, show: Show<'_>, done: &str, judge: impl Fn(&Cluster
     }
 }
 
-/// Waits until the PBX serves, after the restart with this revision or after a start if that is 0.
+/// Waits until the PBX serves. `restart` is the revision of the restart order that must be carried out first, or 0
+/// after a plain start.
 pub async fn wait_until_running(socket: &Path, restart: u64, show: Show<'_>, done: &str) -> Result<()> {
     let judge = |cluster: &Cluster<'_>| match (agent(cluster), serves(cluster)) {
         (Some(agent), _) if agent.restart_revision < restart => match has_stopped(cluster) {
@@ -158,7 +166,7 @@ pub async fn wait_until_running(socket: &Path, restart: u64, show: Show<'_>, don
             stopping => stopping,
         },
         (Some(agent), State::Stalled(why)) if agent.pbx_failed => State::Failed(why),
-        // The operator has asked for a running PBX, so one that is kept stopped is no success.
+        // The operator has asked for a running PBX, so one that is kept stopped does not count as success.
         (_, State::Settled(why)) => State::Stalled(why),
         (_, state) => state,
     };
@@ -167,7 +175,7 @@ pub async fn wait_until_running(socket: &Path, restart: u64, show: Show<'_>, don
 
 pub async fn wait_until_stopped(socket: &Path, show: Show<'_>, done: &str) -> Result<()> {
     let judge = |cluster: &Cluster<'_>| {
-        // A stop during a hold leaves no node active.
+        // A stop while the PBX is frozen for lack of a quorum (a *hold*) leaves no node active.
         let mut answering = cluster.nodes.iter().filter(|node| node.reachable);
         match cluster.status.active.is_empty() && answering.all(|node| node.agent().is_some_and(is_stopped)) {
             true => State::MET,

@@ -34,7 +34,7 @@ pub fn guess_access(path: &RootedPath, attributes: Attributes) -> Attributes {
 pub struct NewFile {
     file: File,
     path: RootedPath,
-    /// Only on a file system without `O_TMPFILE`.
+    /// The name that the file has until `finish`. It has one only on a file system without `O_TMPFILE`.
     temporary: Option<RootedPath>,
 }
 
@@ -56,7 +56,8 @@ impl NewFile {
         self.file.write_all(data)
     }
 
-    /// Fails if the name exists, unless `replaces_empty` is set and it is an empty file.
+    /// Sets the file's attributes, gives it its name and syncs it. It fails if the name exists, unless `replaces_empty`
+    /// is set and that is an empty file.
     pub fn finish(self, attributes: &Attributes, replaces_empty: bool) -> io::Result<()> {
         std::os::unix::fs::fchown(&self.file, Some(attributes.uid), Some(attributes.gid))?;
         self.file
@@ -87,7 +88,7 @@ impl NewFile {
 impl Drop for NewFile {
     fn drop(&mut self) {
         if let Some(temporary) = &self.temporary {
-            // It is gone if it has been renamed.
+            // The temporary name is already gone if the file has been renamed.
             let _ = temporary.remove_file();
         }
     }

@@ -11,8 +11,8 @@ use tempfile::TempDir;
 
 use crate::escape;
 
-/// Copies files that are not installed yet into a temporary directory. It is beside the configuration, where the files
-/// will run later, because a hardened server runs no program from /tmp.
+/// Copies files that are not installed yet into a temporary directory, so that they can be run. It is next to the
+/// configuration, where the files will be later, because a hardened server runs no program from /tmp.
 fn copy_to_run(config: &Config, future_files: &[SharedFile]) -> Result<TempDir> {
     let mut builder = tempfile::Builder::new();
     let copy = match config.file.parent().filter(|_| !future_files.is_empty()) {
@@ -24,12 +24,14 @@ fn copy_to_run(config: &Config, future_files: &[SharedFile]) -> Result<TempDir> 
     Ok(copy)
 }
 
-/// Returns the lines that the command prints. `future_files` are a profile's files that are not installed yet.
+/// Runs a unit's `check_command`, and returns the lines that it prints. `future_files` are a profile's files that are
+/// not installed yet.
 pub(crate) fn run(config: &Config, unit: &Unit, future_files: &[SharedFile]) -> Result<Vec<String>> {
     if unit.check_command.is_empty() {
         return Ok(Vec::new());
     }
     let copy = copy_to_run(config, future_files)?;
+    // A word of the command that names one of those files must name its temporary copy instead.
     let in_copy = |word: &String| {
         let file = future_files
             .iter()
@@ -55,6 +57,7 @@ pub(crate) fn run(config: &Config, unit: &Unit, future_files: &[SharedFile]) -> 
 /// Runs a critical unit's probes against the running PBX. `text` is the future configuration.
 pub fn probe(future: &Config, text: &str, future_files: &[SharedFile], unit: &Unit) -> Result<()> {
     let copy = copy_to_run(future, future_files)?;
+    // vip-agent runs the probes, with a copy of the configuration that refers to the temporary files.
     let mut text = text.to_owned();
     for file in future_files {
         let installed = Path::new(defaults::CONFIG_FILE).with_file_name(&file.path);

@@ -1,4 +1,4 @@
-//! Decides who gets a node's certificate. This is pure.
+//! Decides who gets a node's certificate. An *invitation* is the server's record of one join token. This does no I/O.
 //!
 //! 1. Only the invitation's secret is accepted, and only until it expires.
 //! 2. One invitation certifies one key. The holder of that key may ask again, because an answer can be lost.
@@ -17,9 +17,10 @@ pub(super) enum Refusal {
 }
 
 pub(super) struct Invitation {
-    /// Comparing hashes takes constant time.
+    /// The hash of the secret. It is kept as a `blake3::Hash`, because comparing those takes constant time.
     secret: blake3::Hash,
     lifetime: Duration,
+    /// The public key for which the invitation has been redeemed.
     certified: Option<Vec<u8>>,
 }
 
@@ -32,6 +33,7 @@ impl Invitation {
         }
     }
 
+    /// Decides whether `public_key` may be certified. `age` is the time since the server was opened.
     pub(super) fn redeem(&mut self, age: Duration, secret: &[u8], public_key: &[u8]) -> Result<(), Refusal> {
         if blake3::hash(secret) != self.secret {
             Err(Refusal::Unknown)

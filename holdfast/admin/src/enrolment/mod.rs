@@ -30,12 +30,14 @@ use invitation::Invitation;
 pub use token::Token;
 
 pub const PORT: u16 = holdfast_host::ENROLMENT_PORT;
-/// No node has this name, so only the holder of the CA's key can answer as the server.
+/// The name in the server's certificate. No node has this name, so only the holder of the CA's key can answer as the
+/// server.
 const SERVER_NAME: &str = "setup.holdfast.invalid";
 const EXCHANGE_WITHIN: Duration = Duration::from_secs(5);
 const MESSAGE_BYTES_MAX: u32 = 4 << 20;
 
-/// The invitations exist only in this value, so all tokens end with the process.
+/// The server in `holdfast setup`. Its invitations exist only in memory, so all tokens become invalid when the process
+/// ends.
 pub struct Server<'a> {
     config: &'a Config,
     authority: Authority,
@@ -69,6 +71,7 @@ impl<'a> Server<'a> {
         })
     }
 
+    /// Returns a token with which this node can join. Its `lifetime` counts from `open`.
     pub fn invite(&mut self, node: &Node, lifetime: Duration) -> Token {
         let secret: [u8; 16] = rand::random();
         self.invitations
@@ -81,7 +84,8 @@ impl<'a> Server<'a> {
         }
     }
 
-    /// Answers one connection at a time, until it is dropped. Those from other addresses are closed unread.
+    /// Answers one connection at a time, until the future is dropped. A connection from an address without an
+    /// invitation is closed unread.
     pub async fn serve(mut self, observer: &dyn Observer) -> Result<()> {
         loop {
             let (stream, from) = self.listener.accept().await.context("accepting a connection")?;
@@ -128,7 +132,7 @@ pub fn new_key() -> Result<String> {
     Ok(KeyPair::generate()?.serialize_pem())
 }
 
-/// Has the public half of `key` certified. Returns the CA's certificate and the answer.
+/// Asks the server to certify the public half of `key`. Returns the CA's certificate and the server's answer.
 pub async fn enrol(token: &Token, key: &str) -> Result<(String, EnrolAnswer)> {
     let server = SocketAddr::new(token.server, PORT);
     let request = EnrolRequest {
@@ -137,6 +141,7 @@ pub async fn enrol(token: &Token, key: &str) -> Result<(String, EnrolAnswer)> {
     };
     let exchange = async {
         let mut stream = holdfast_proto::route::tcp(token.node, server).await?;
+        // The CA's certificate arrives unprotected. It is trusted only if it has the fingerprint in the token.
         let ca: String = receive(&mut stream).await?;
         ensure!(token.pins(&ca), "it has another CA than the token names");
         let connector = TlsConnector::from(Arc::new(tls::client(&ca, None)?));
@@ -144,7 +149,7 @@ pub async fn enrol(token: &Token, key: &str) -> Result<(String, EnrolAnswer)> {
         send(&mut stream, &request).await?;
         Ok((ca, receive::<EnrolAnswer>(&mut stream).await?))
     };
-    // The server may answer the other node first.
+    // The limit is longer than the server's own, because the server may answer the other node first.
     let outcome = timeout(3 * EXCHANGE_WITHIN, exchange)
         .await
         .unwrap_or_else(|late| Err(late.into()));
@@ -155,6 +160,7 @@ pub async fn enrol(token: &Token, key: &str) -> Result<(String, EnrolAnswer)> {
     Ok((ca, answer))
 }
 
+/// Sends a message, preceded by its length.
 async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Message) -> Result<()> {
     stream.write_u32(message.encoded_len().try_into()?).await?;
     stream.write_all(&message.encode_to_vec()).await?;

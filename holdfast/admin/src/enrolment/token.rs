@@ -1,4 +1,6 @@
-//! The short token that `holdfast setup` prints. It holds no key.
+//! The short token that `holdfast setup` prints and `holdfast join` takes. It holds no key.
+//!
+//! Its text is `hf2.` and the URL-safe Base64 of a checksum, the secret, the CA's fingerprint and the two addresses.
 
 use std::net::IpAddr;
 
@@ -15,7 +17,7 @@ pub struct Token {
     pub(super) secret: [u8; 16],
     /// The fingerprint of the CA.
     pub(super) pin: [u8; 16],
-    /// Where `holdfast setup` runs.
+    /// The address at which `holdfast setup` runs.
     pub(super) server: IpAddr,
     /// The only address from which the token works.
     pub node: IpAddr,
@@ -29,6 +31,7 @@ pub(super) fn pin(ca: &str) -> [u8; 16] {
 }
 
 impl Token {
+    /// Returns true if this is the CA certificate that the token names.
     pub fn pins(&self, ca: &str) -> bool {
         self.pin == pin(ca)
     }
@@ -47,7 +50,7 @@ impl Token {
         )
     }
 
-    /// Returns `None` if no word of the text begins like such a token.
+    /// Finds and decodes the token in a pasted text. Returns `None` if no word of it begins like a token.
     pub fn find(text: &str) -> Option<anyhow::Result<Self>> {
         let word = text.split_whitespace().find_map(|word| word.strip_prefix(HEAD))?;
         Some(

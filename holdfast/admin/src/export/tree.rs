@@ -1,5 +1,7 @@
-//! Writes what a store shows as directories and files. What can't be read or set is told and gone past; an error of
-//! the place where it is written to ends it.
+//! Writes the contents of a store as a directory tree, for `holdfast export`.
+//!
+//! Whatever cannot be read from the store, or created or set in the output, is reported and skipped. The export ends
+//! only if writing a file's data fails, or if the output takes nothing more, as when its disk is full.
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
@@ -20,35 +22,39 @@ use rustix::fs::{FileType, Timespec, Timestamps};
 
 use crate::{Observer, escape};
 
+/// The number of bytes that are read at once.
 const PIECE: u64 = 1 << 20;
-/// Entries of a directory that are looked up at once.
+/// The number of directory entries that are read at once.
 const PAGE: usize = 1024;
 
+/// The totals of an export.
 #[derive(Default)]
 pub struct Done {
     pub directories: u64,
-    /// Files, links, pipes, devices; each once, however many names it has.
+    /// The number of files, symbolic links, pipes and devices. Each counts once, however many names it has.
     pub others: u64,
     pub bytes: u64,
-    /// Things that aren't as they were in the store.
+    /// The number of reported problems, each of which makes the export differ from the store.
     pub problems: u64,
     /// True if the files are of different times, so that they correspond to no log entry.
     pub is_mixture: bool,
 }
 
-/// Blocks of a file that aren't what was stored, by their first byte.
+/// The offsets of a file's blocks that could not be exported correctly.
 #[derive(Default)]
 struct Bad {
+    /// These do not match their checksums.
     damaged: Vec<u64>,
+    /// For these the disk returned an error.
     unreadable: Vec<u64>,
 }
 
 pub(super) struct Tree<'a> {
     store: &'a RealStore,
     out: &'a RootedPath,
-    /// Files that entries which aren't exported may have changed.
+    /// The files that the omitted log entries may have changed.
     unsettled: HashSet<Ino>,
-    /// Where an inode with several names was written.
+    /// The path at which each inode with several hard links was first written.
     first_names: HashMap<Ino, RootedPath>,
     done: Done,
     observer: &'a dyn Observer,
@@ -89,7 +95,8 @@ impl<'a> Tree<'a> {
         self.problem(path, &format!("cannot read inode {ino}: {}", chain(error)));
     }
 
-    /// What is in a directory that exists, then its own attributes, if they could be read: each new entry would change its times.
+    /// Writes the entries of a directory that has been created, and then its attributes if its inode could be read. The
+    /// attributes come last, because each new entry would change the directory's times.
     fn directory(&mut self, ino: Ino, inode: Option<&Inode>, path: &RootedPath) -> anyhow::Result<()> {
         let mut after = 0;
         loop {
@@ -113,10 +120,11 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
+    /// Writes one directory entry, and everything below it.
     fn entry(&mut self, child: &Child, path: &RootedPath) -> anyhow::Result<()> {
         let inode = self.store.inode(child.ino);
         let inode = inode.map_err(|error| self.unreadable(path, child.ino, &error)).ok();
-        // What is in a directory doesn't depend on what is known of itself.
+        // A directory's entries can be read even if its inode cannot. The type in its entry then identifies it.
         if inode.as_ref().map_or(child.kind == libc::S_IFDIR, Inode::is_dir) {
             let is_new = |is_new: bool| is_new.then_some(()).ok_or(io::ErrorKind::AlreadyExists.into());
             if let Err(error) = path.create_directory().and_then(is_new) {
@@ -144,7 +152,8 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    /// What isn't a directory. The inner error is that of making it.
+    /// Creates anything but a directory. The inner error is a failure to create it. The outer one is a failure to write
+    /// its data, which ends the export.
     fn make(&mut self, ino: Ino, inode: &Inode, path: &RootedPath) -> anyhow::Result<io::Result<()>> {
         if inode.is_file() {
             let made = path
@@ -158,11 +167,13 @@ impl<'a> Tree<'a> {
         if inode.is_symlink() {
             return Ok(path.create_symlink(Path::new(OsStr::from_bytes(&inode.target))));
         }
-        // Both the stored number and dev_t have the minor's lower byte first, then the major, then the rest of the minor.
+        // The stored device number needs no conversion. Like `dev_t`, it has the minor's lower byte first, then the
+        // major, and then the rest of the minor.
         Ok(path.create_special(FileType::from_raw_mode(inode.mode), inode.rdev.into()))
     }
 
-    /// The place that is written to doesn't take it. If nothing more can be written there, that is the end; else it is told.
+    /// Handles a failure to create something in the output. It returns the error if nothing more can be written there,
+    /// and otherwise only reports it.
     fn refused(&mut self, path: &RootedPath, what: &str, error: io::Error) -> anyhow::Result<()> {
         const ENDS: [i32; 4] = [libc::ENOSPC, libc::EDQUOT, libc::EROFS, libc::EIO];
         if error.raw_os_error().is_some_and(|number| ENDS.contains(&number)) {
@@ -172,7 +183,7 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    /// The bytes, with holes where the store has them.
+    /// Writes a file's data, with holes where the store has them, and reports its bad blocks.
     fn file(&mut self, ino: Ino, file: &File, path: &RootedPath) -> anyhow::Result<()> {
         let failed = || format!("writing {}", escape::path(path.path()));
         let mut bad = Bad::default();
@@ -191,7 +202,7 @@ impl<'a> Tree<'a> {
             };
             at = data;
             while at < hole {
-                // To the next border, so that blocks stay whole.
+                // Each piece ends at a multiple of `PIECE`, so that no block is split.
                 let end = hole.min((at / PIECE + 1) * PIECE);
                 self.piece(ino, at, end, file, &mut bad).with_context(failed)?;
                 self.done.bytes += end - at;
@@ -220,6 +231,7 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
+    /// Returns the start and the end of the next range of data at or after `at`.
     fn next_data(&self, ino: Ino, at: u64) -> Result<Option<(u64, u64)>, ReadError> {
         match self.store.seek_data(ino, at)? {
             Some(data) => Ok(Some((data, self.store.seek_hole(ino, data)?))),
@@ -227,12 +239,15 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// Blocks that don't fit their checksum are written as they are: mostly a few bits are wrong, and they are told. Of those that
-    /// can't be read nothing is written. The error is that of the place where it is written to.
+    /// Writes a range of a file. Only a failure to write is an error.
+    ///
+    /// A block that does not match its checksum is written as it is, because usually only a few bits are wrong. A block
+    /// that cannot be read stays zeros. Both kinds are added to `bad`.
     fn piece(&self, ino: Ino, from: u64, to: u64, file: &File, bad: &mut Bad) -> anyhow::Result<()> {
         if let Ok(bytes) = self.store.read(ino, from, (to - from) as usize) {
             return Ok(file.write_all_at(&bytes, from)?);
         }
+        // The range has a bad block, so it is read block by block.
         let mut at = from;
         while at < to {
             let end = to.min((at / BLOCK + 1) * BLOCK);
@@ -271,7 +286,8 @@ impl<'a> Tree<'a> {
         );
     }
 
-    /// Owner first, since it takes set-id bits and capabilities away; times last.
+    /// Sets the attributes, and reports each failure. The owner comes first, because changing it clears the set-id bits
+    /// and capabilities. The times come last.
     fn attributes(&mut self, ino: Ino, inode: &Inode, path: &RootedPath) {
         let node = match path.node() {
             Ok(node) => node,

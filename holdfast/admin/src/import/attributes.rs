@@ -1,4 +1,4 @@
-//! Owner, mode, extended attributes with ACLs, and times: compared, and set where they differ.
+//! Copies a file's owner, mode, extended attributes (including ACLs) and times from the source to its copy.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -12,29 +12,31 @@ use rustix::fs::{Timespec, Timestamps};
 
 use super::{MARK, VOLUME};
 
-/// Names and values; none where the file system has none.
+/// A file's extended attributes, by name. The map is empty on a file system that has none.
 pub(crate) type Attributes = BTreeMap<OsString, Vec<u8>>;
 
-/// What a Holdfast file system refuses, or what belongs to the source's file system alone.
+/// Returns true if an extended attribute is copied. It is not if Holdfast's file system refuses it, if it belongs to
+/// the source's machine or file system, or if it is one of Holdfast's own markers.
 pub(super) fn is_kept(name: &OsStr) -> bool {
     let name = name.as_bytes();
     let kept = [&b"user."[..], b"trusted.", b"security."];
     let acl = [&b"system.posix_acl_access"[..], b"system.posix_acl_default"];
     (kept.iter().any(|space| name.starts_with(space)) || acl.contains(&name))
         && name != b"security.capability"
-        // Its labels are the policy's of the machine.
+        // SELinux labels belong to each machine's policy.
         && name != b"security.selinux"
-        // ACLs once more, as XFS shows them to root.
+        // XFS shows the ACLs to root a second time under these names.
         && !name.starts_with(b"trusted.SGI_")
         && name != MARK.as_bytes()
         && name != VOLUME.as_bytes()
         && name != holdfast_host::RESTORE_MARKER.as_bytes()
 }
 
+/// Reads all extended attributes.
 pub(crate) fn all(node: &Node) -> io::Result<Attributes> {
     let mut found = Attributes::new();
     for name in node.attribute_names()? {
-        // It may have been removed meanwhile.
+        // An attribute that was removed after the listing is skipped.
         found.extend(node.attribute(&name)?.map(|value| (name, value)));
     }
     Ok(found)
@@ -52,7 +54,8 @@ pub(super) fn restrict(path: &RootedPath, source: &Metadata) -> io::Result<()> {
     Ok(())
 }
 
-/// Everything but the times. `wanted` are the source's.
+/// Gives `node` the source's owner, mode and extended attributes, where they differ. `wanted` are the source's extended
+/// attributes. The times are left to [`times`].
 pub(crate) fn set(node: &Node, source: &Metadata, wanted: &Attributes) -> io::Result<()> {
     let meta = node.metadata()?;
     if (meta.uid(), meta.gid()) != (source.uid(), source.gid()) {
@@ -67,13 +70,14 @@ pub(crate) fn set(node: &Node, source: &Metadata, wanted: &Attributes) -> io::Re
     for name in have.keys().filter(|name| is_kept(name) && !wanted.contains_key(*name)) {
         node.remove_attribute(name)?;
     }
-    // After the owner, whose change takes set-id bits away, and after the ACL, which the mode's group bits are a part of.
+    // The mode comes last. Changing the owner clears the set-id bits, and setting an ACL changes the group bits.
     if !source.is_symlink() && node.metadata()?.mode() != source.mode() {
         node.set_mode(source.mode())?;
     }
     Ok(())
 }
 
+/// Gives `node` the source's access and modification times.
 pub(crate) fn times(node: &Node, source: &Metadata) -> io::Result<()> {
     let times = Timestamps {
         last_access: Timespec {

@@ -1,4 +1,5 @@
-//! The bytes of one file: copied where they differ, holes as holes, read back and compared by hash.
+//! Copies the data of one regular file. It writes only the pieces that differ and preserves holes. It then reads the
+//! copy back, and compares its hash with that of the source.
 
 use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
@@ -11,22 +12,23 @@ use rustix::io::Errno;
 use super::progress::Progress;
 use super::report::{Report, add};
 
-/// Read, compared and written in one go.
+/// The number of bytes that are read, compared and written at once.
 const PIECE: usize = 1 << 20;
 
-/// A failure of the side that is written to ends the pass; one of the source concerns that file alone.
+/// Why a file was not copied. The side matters: an error of the source concerns only that file, while one of the target
+/// (`Mount`) usually ends the pass.
 #[derive(Debug)]
 pub(super) enum Failure {
     Source(io::Error),
     Mount(io::Error),
-    /// The copy that was read back isn't what was written.
+    /// The data that was read back differs from the source.
     Differs,
 }
 
 pub(super) enum Outcome {
-    /// With the state of the source that was copied.
+    /// The copy is complete. This is the source's metadata from before it was read.
     Copied(Metadata),
-    /// Somebody wrote to the source meanwhile: what was copied is neither the old file nor the new one.
+    /// The source changed during the copy, so the copy may be neither its old content nor its new one.
     Changing,
 }
 
@@ -38,7 +40,7 @@ fn mount(error: impl Into<io::Error>) -> Failure {
     Failure::Mount(error.into())
 }
 
-/// Whether somebody has written to it in between.
+/// Returns true if both describe the same file, and it has not changed in between.
 pub(super) fn same_state(one: &Metadata, other: &Metadata) -> bool {
     let state = |meta: &Metadata| {
         let times = (meta.mtime(), meta.mtime_nsec(), meta.ctime(), meta.ctime_nsec());
@@ -47,7 +49,7 @@ pub(super) fn same_state(one: &Metadata, other: &Metadata) -> bool {
     state(one) == state(other)
 }
 
-/// Where a file has bytes; what lies between is holes.
+/// Returns the start and the end of each range of a file that has data. The rest of the file is holes.
 fn segments(file: &File, len: u64) -> rustix::io::Result<Vec<(u64, u64)>> {
     let mut found = Vec::new();
     let mut at = 0;
@@ -55,7 +57,7 @@ fn segments(file: &File, len: u64) -> rustix::io::Result<Vec<(u64, u64)>> {
         let data = match seek(file, SeekFrom::Data(at)) {
             Ok(data) => data,
             Err(Errno::NXIO) => break,
-            // A file system that knows of no holes.
+            // The file system does not support SEEK_DATA.
             Err(Errno::INVAL) => return Ok(vec![(0, len)]),
             Err(error) => return Err(error),
         };
@@ -69,14 +71,14 @@ fn segments(file: &File, len: u64) -> rustix::io::Result<Vec<(u64, u64)>> {
     Ok(found)
 }
 
-/// The gaps between the segments, and behind the last one.
+/// Returns the ranges before, between and after the segments, up to `len`.
 fn holes(segments: &[(u64, u64)], len: u64) -> Vec<(u64, u64)> {
     let starts = segments.iter().map(|(data, _)| *data).chain([len]);
     let ends = [0].into_iter().chain(segments.iter().map(|(_, hole)| *hole));
     ends.zip(starts).filter(|(from, to)| from < to).collect()
 }
 
-/// Where each piece of the segments begins, and how long it is.
+/// Divides the segments into pieces of at most `PIECE` bytes, and returns the offset and the length of each.
 fn pieces(segments: &[(u64, u64)]) -> impl Iterator<Item = (u64, usize)> {
     segments.iter().flat_map(|(start, end)| {
         (*start..*end)
@@ -85,17 +87,18 @@ fn pieces(segments: &[(u64, u64)]) -> impl Iterator<Item = (u64, usize)> {
     })
 }
 
+/// The copying of one file.
 pub(super) struct Copy<'a> {
     pub(super) from: &'a RootedPath,
     pub(super) to: &'a RootedPath,
-    /// As it was when its directory was read.
+    /// The source's metadata when its directory was read.
     pub(super) listed: &'a Metadata,
     pub(super) report: &'a Report,
     pub(super) progress: &'a Progress<'a>,
 }
 
 impl Copy<'_> {
-    /// Returns `None` if another file has taken the name.
+    /// Opens the source. Returns `None` if another file has taken its name.
     fn open_source(&self) -> Result<Option<(File, Metadata)>, Failure> {
         let flags = OFlags::RDONLY | OFlags::NOATIME | OFlags::NONBLOCK;
         let file = self.from.open(flags).map_err(source)?;
@@ -104,7 +107,7 @@ impl Copy<'_> {
         Ok(is_same.then_some((file, meta)))
     }
 
-    /// False: the file was cut shorter meanwhile.
+    /// Reads one piece of the source. Returns false if the file has been truncated meanwhile.
     fn read(&self, from: &File, piece: &mut [u8], at: u64) -> Result<bool, Failure> {
         match from.read_exact_at(piece, at) {
             Ok(()) => {
@@ -116,12 +119,14 @@ impl Copy<'_> {
         }
     }
 
-    /// Brings what is at `to`, a file or nothing, to what is at `from`.
+    /// Makes `to` a verified copy of `from`. It creates the file, or updates the one that is there.
     pub(super) fn run(&self) -> Result<Outcome, Failure> {
         let Some((from, before)) = self.open_source()? else {
             return Ok(Outcome::Changing);
         };
         let segments = segments(&from, before.len()).map_err(source)?;
+
+        // Give the copy the source's length and holes. Only its first `present` bytes can have earlier data.
         let to = self.to.open_file(OFlags::RDWR | OFlags::CREATE).map_err(mount)?;
         let old = to.metadata().map_err(mount)?.len();
         if old != before.len() {
@@ -137,6 +142,8 @@ impl Copy<'_> {
             )
             .map_err(mount)?;
         }
+
+        // Write the pieces that the copy does not have yet.
         let mut hasher = blake3::Hasher::new();
         let (mut buffer, mut other) = (vec![0; PIECE], Vec::new());
         for (at, len) in pieces(&segments) {
@@ -151,6 +158,8 @@ impl Copy<'_> {
             }
         }
         drop(to);
+
+        // Read the copy back, and then make sure that the source has not changed in all that time.
         self.verify(&segments, before.len(), &hasher.finalize())?;
         let after = from.metadata().map_err(source)?;
         Ok(if same_state(&before, &after) {
@@ -160,7 +169,7 @@ impl Copy<'_> {
         })
     }
 
-    /// Both are read, and nothing is written: whether they are the same.
+    /// Reads both files, and returns true if they have the same content. It writes nothing.
     pub(super) fn compare(&self) -> Result<bool, Failure> {
         let Some((from, meta)) = self.open_source()? else {
             return Ok(false);
@@ -181,10 +190,11 @@ impl Copy<'_> {
         }
     }
 
-    /// What the file system holds, past the kernel's cache: the same bytes in the segments, zeros between them.
+    /// Reads the copy back, and checks that its segments have the expected hash and that it has zeros between them. On
+    /// the mount, this bypasses the kernel's cache.
     fn verify(&self, segments: &[(u64, u64)], len: u64, expected: &blake3::Hash) -> Result<(), Failure> {
         let mut to = self.to.open_file(OFlags::RDONLY).map_err(mount)?;
-        // Only the mount takes direct reads of any length. A local copy is read from the cache.
+        // Only the mount accepts direct reads of any length. A copy on a local file system is read through the cache.
         if rustix::fs::fstatfs(&to).is_ok_and(|it| it.f_type == libc::FUSE_SUPER_MAGIC) {
             to = self.to.open_file(OFlags::RDONLY | OFlags::DIRECT).map_err(mount)?;
         }
@@ -207,6 +217,7 @@ impl Copy<'_> {
         Ok(())
     }
 
+    /// Checks that a range of the copy is a hole or has only zeros.
     fn verify_hole(&self, to: &File, mut at: u64, end: u64, buffer: &mut [u8]) -> Result<(), Failure> {
         while at < end {
             at = match seek(to, SeekFrom::Data(at)) {
@@ -228,7 +239,7 @@ impl Copy<'_> {
     }
 }
 
-/// Whether the copy has these bytes there already.
+/// Returns true if the copy already has this piece at the offset.
 fn holds(to: &File, piece: &[u8], at: u64, buffer: &mut Vec<u8>) -> Result<bool, Failure> {
     buffer.resize(PIECE, 0);
     let have = &mut buffer[..piece.len()];

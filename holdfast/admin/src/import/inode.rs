@@ -1,4 +1,7 @@
-//! Brings in one inode that isn't a directory: its bytes, target or device, then its attributes, its time last.
+//! Imports one inode that is not a directory: first its data, link target or device number, then its attributes.
+//!
+//! The modification time is set last. A later pass can therefore take an equal size and time as proof that the copy is
+//! complete.
 
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
@@ -15,15 +18,17 @@ use super::pass::{Job, Pass, same_kind, wall_ms};
 use super::report::add;
 use crate::escape;
 
-/// A file that was written so lately may be written again without its time showing it: clocks of files tick in
-/// milliseconds or seconds, and what a mapping writes shows half a minute later. It is left to the next pass.
+/// A file that was written less than this long ago may be written again without getting another modification time. File
+/// times advance in steps of milliseconds or seconds, and a write through a mapping shows only half a minute later.
+/// Before the final pass, the copy of such a file does not get its time, so the next pass compares it again.
 const RECENT_MS: i64 = 60_000;
 
-/// Behind the name of a file that could be brought in only in part: no program's own.
+/// The suffix for a file that could be imported only in part, so that no program takes it for the whole file.
 pub(super) const INCOMPLETE: &str = ".holdfast-incomplete";
 
 impl Pass<'_> {
-    /// What concerns this one file is told, and the pass goes on.
+    /// Handles an error of the target. One that concerns only this file is reported, and the pass goes on. Any other
+    /// ends the pass.
     pub(super) fn refused(&self, from: &RootedPath, to: &RootedPath, error: io::Error) {
         match error.raw_os_error() {
             Some(libc::EMLINK | libc::ENAMETOOLONG | libc::EFBIG | libc::EPERM | libc::EINVAL | libc::EOPNOTSUPP) => {
@@ -34,6 +39,7 @@ impl Pass<'_> {
         }
     }
 
+    /// Makes `to` a hard link to `first`, which is the copy of the inode's first name.
     pub(super) fn link(&self, first: &RootedPath, to: &RootedPath, source: &Metadata) -> io::Result<()> {
         if let Some(meta) = to.find()? {
             let Some(is) = first.find()? else {
@@ -48,16 +54,17 @@ impl Pass<'_> {
         }
         match to.create_hard_link(first) {
             Ok(()) => add(&self.report.links, 1),
-            // The first name couldn't be brought in, and that was said.
+            // The first name could not be imported, which has been reported.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    /// After a failover what lies elsewhere on this machine isn't there.
+    /// Adds a note if a symbolic link leads outside the imported directories, because its target may not exist on the
+    /// node that takes over in a failover.
     fn leads_out(&self, link: &RootedPath, target: &Path) {
-        // What each machine's kernel makes is everywhere.
+        // The kernel provides these on every machine.
         const EVERYWHERE: [&str; 3] = ["/dev", "/proc", "/sys"];
         let Ok(leads) = fs::canonicalize(link.path()) else {
             return;
@@ -75,7 +82,7 @@ impl Pass<'_> {
         }
     }
 
-    /// Anything but a directory.
+    /// Imports anything but a directory, and adds the outcome to the report.
     pub(super) fn file(&self, job: &Job) {
         let Job { from, to, meta } = job;
         self.progress.inode(from);
@@ -104,7 +111,7 @@ impl Pass<'_> {
             }
             Ok(None) => {}
             Err(Failure::Source(error)) if error.kind() == ErrorKind::NotFound => {
-                // Removed since the directory was read; the next pass takes the copy away.
+                // The file was removed after its directory was read. The next pass removes the copy.
                 self.report.changing(from);
             }
             Err(Failure::Source(error)) => {
@@ -123,8 +130,11 @@ impl Pass<'_> {
         }
     }
 
-    /// Nothing comes after this pass that would finish it, and half a file has the size of a whole one: it goes by another name, for it may hold
-    /// the last bytes that could be read. What has the source's time, which is set last, was copied whole once.
+    /// Renames the copy of a file that could not be imported, if the operator accepts such losses (`--accept`).
+    ///
+    /// No later pass will finish that copy, and a partial copy has the size of the whole file, so it must not keep its
+    /// name. It is not deleted, because it may have the last bytes that could be read. A copy with the source's size
+    /// and time stays as it is: the time is set last, so that copy is complete.
     fn leave_out(&self, to: &RootedPath, source: &Metadata) {
         let time = |meta: &Metadata| (meta.len(), meta.mtime(), meta.mtime_nsec());
         if !self.plan.accept
@@ -135,7 +145,7 @@ impl Pass<'_> {
             return;
         }
         let set_aside = match to.rename(&to.with_suffix(INCOMPLETE), RenameFlags::NOREPLACE) {
-            // What was set aside first has at least as much.
+            // The file that an earlier pass has set aside has at least as much, so that one stays.
             Err(error) if error.kind() == ErrorKind::AlreadyExists => to.remove_file(),
             done => done,
         };
@@ -154,7 +164,8 @@ impl Pass<'_> {
         }
     }
 
-    /// The state of the source that the copy has now; none while the source is being written.
+    /// Copies a regular file, unless its size and time show that the copy is current. Returns the metadata of the
+    /// source as it was copied, or `None` if the source may still be changing.
     fn regular(&self, job: &Job) -> Result<Option<Metadata>, Failure> {
         let Job { from, to, meta } = job;
         let copy = Copy {
@@ -189,13 +200,14 @@ impl Pass<'_> {
         }
     }
 
-    /// `began_ms`: when its bytes began to be looked at.
+    /// Gives the copy the source's attributes, and then its times. `state` is the source's metadata, and `began_ms` is
+    /// when the work on this file began.
     pub(super) fn attributes(&self, from: &RootedPath, to: &RootedPath, state: &Metadata, began_ms: i64) {
         let Some(wanted) = self.wanted(from) else { return };
         let set = |node: Node| {
             attributes::set(&node, state, &wanted)?;
-            // A recent file gets its time only when the final pass has found that nothing writes any more, because the
-            // next pass takes an equal time for an equal copy.
+            // A recently written file gets its time only once the final pass has found that nothing writes any more,
+            // because a later pass would take an equal time for an equal copy.
             if self.plan.last && state.is_file() && is_recent(state, began_ms) {
                 let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
                 recent.push((to.clone(), state.clone()));
@@ -208,6 +220,7 @@ impl Pass<'_> {
         }
     }
 
+    /// Sets the times that `copy_attributes` has postponed.
     pub(super) fn recent_times(&self) {
         let recent = std::mem::take(&mut *self.recent.lock().unwrap_or_else(PoisonError::into_inner));
         for (to, state) in recent {
@@ -227,11 +240,14 @@ impl Pass<'_> {
         }
     }
 
+    /// Reads the source's extended attributes, and notes those that are not imported. Returns `None` after it has
+    /// reported a failure.
     fn wanted(&self, from: &RootedPath) -> Option<Attributes> {
         match from.node().and_then(|node| attributes::all(&node)) {
             Ok(all) => {
                 for name in all.keys().filter(|name| !is_kept(name)) {
-                    // Labels are the machine's policy's, the marks an import's own, and XFS shows ACLs twice.
+                    // Some attributes need no note: SELinux labels belong to the machine's policy, the markers are
+                    // Holdfast's own, and XFS shows ACLs twice.
                     let own = [&b"trusted.holdfast."[..], b"trusted.SGI_"];
                     let is_own = own.iter().any(|begin| name.as_encoded_bytes().starts_with(begin));
                     if name != "security.selinux" && !is_own {
@@ -254,7 +270,7 @@ impl Pass<'_> {
     }
 }
 
-/// Fails if something of another type has taken the copy's name.
+/// Opens the copy. It fails if something of another type has taken its name.
 fn node_like(to: &RootedPath, state: &Metadata) -> io::Result<Node> {
     let node = to.node()?;
     match same_kind(&node.metadata()?, state) {
@@ -271,6 +287,7 @@ fn set_times(node: &Node, state: &Metadata) -> io::Result<()> {
     attributes::times(node, state)
 }
 
+/// Returns true if the modification time is within `RECENT_MS` of now, in either direction.
 fn is_recent(state: &Metadata, now_ms: i64) -> bool {
     let written_ms = state
         .mtime()
@@ -280,7 +297,7 @@ fn is_recent(state: &Metadata, now_ms: i64) -> bool {
 }
 
 impl Pass<'_> {
-    /// Returns the link's target.
+    /// Copies a symbolic link, and returns its target.
     fn symlink(&self, from: &RootedPath, to: &RootedPath) -> Result<PathBuf, Failure> {
         let target = from.read_link().map_err(Failure::Source)?;
         if to.read_link().is_ok_and(|is| is == target) {
@@ -293,6 +310,7 @@ impl Pass<'_> {
         Ok(target)
     }
 
+    /// Copies a pipe, socket or device.
     fn special(&self, to: &RootedPath, meta: &Metadata) -> Result<(), Failure> {
         let device = meta.file_type().is_block_device() || meta.file_type().is_char_device();
         if let Some(there) = to.find().map_err(Failure::Mount)? {

@@ -1,8 +1,10 @@
-//! `holdfast import`: brings an existing directory into the mount, in as many passes as one likes.
+//! `holdfast import`: copies an existing directory into the mount, in any number of passes. The earlier passes can run
+//! while the PBX still uses the source, and the *final* pass fails if the source changes. Restores and `holdfast leave`
+//! copy their trees with the same passes.
 //!
-//! Each pass copies what differs and verifies each copy by hash; a file's modification time is set last, so a time
-//! that agrees says that the copy was complete and verified. That is all the state there is: an interrupted pass is
-//! continued by calling it again, on whatever node is active then.
+//! Each pass copies what differs, and verifies each copy by its hash. A file's modification time is set last, so an
+//! equal time shows that the copy was complete and verified. No other progress is stored: an interrupted pass is
+//! continued by running it again, on whichever node is active then.
 
 pub(crate) mod attributes;
 mod file;
@@ -27,11 +29,12 @@ pub(crate) use pass::{Spared, measure};
 use crate::error::{Error, Result};
 use crate::{Observer, escape};
 
-/// On the directory that is imported into, with the source's path and the number of its inode, until the final pass has
-/// succeeded: an empty mount point of the same name is another one.
+/// The extended attribute that marks the target of an import until its final pass has succeeded. Its value is the
+/// source's path and inode number. The number tells the source apart from an empty mount point at the same path.
 const MARK: &str = "trusted.holdfast.import";
 
-/// On a copy of a directory on which another file system was mounted.
+/// The extended attribute that marks the copy of a *volume*: a directory in the source on which another file system is
+/// mounted.
 const VOLUME: &str = "trusted.holdfast.import-volume";
 
 pub struct Import<'a> {
@@ -40,21 +43,21 @@ pub struct Import<'a> {
     pub mount: &'a Path,
     /// The target, relative to the mount.
     pub into: &'a Path,
-    /// This is the final pass, which fails if the source changes.
+    /// True for the final pass, which fails if the source changes.
     pub last: bool,
-    /// The final pass may finish without the files that cannot be imported.
+    /// True if the final pass may finish without the files that cannot be imported.
     pub accept: bool,
-    /// Every file is compared by hash.
+    /// True if every file is compared by hash, even if its size and time agree.
     pub thorough: bool,
     /// The file that gets all problems and notes.
     pub report: Option<&'a Path>,
 }
 
 pub struct Imported {
-    /// The target matches the source.
+    /// True if the target matches the source, apart from the accepted losses.
     pub is_whole: bool,
     pub summary: String,
-    /// Some files cannot be imported, as opposed to files that only changed during the pass.
+    /// True if some files cannot be imported, as opposed to files that only changed during the pass.
     pub has_problems: bool,
     /// The problems and notes of `summary`, without its advice.
     pub findings: String,
@@ -68,7 +71,8 @@ impl Import<'_> {
         self.run_then(observer, || Ok(()))
     }
 
-    /// Like `run`. A complete final pass calls `retire_source`, and can be repeated until that has succeeded.
+    /// Like `run`, but a complete final pass calls `retire_source` before it removes the import's marker. The pass can
+    /// therefore be repeated until that has succeeded.
     pub fn run_then(
         &self,
         observer: &dyn Observer,
@@ -80,8 +84,11 @@ impl Import<'_> {
         })
     }
 
-    /// Like `run`, but even a complete final pass can be repeated until `unmark_with_volumes` has been called. It adds
-    /// the paths that this needs to `volumes`. A link may lead into the `others`, which are imported too.
+    /// Like `run`, for one of several directories that are imported together. A symbolic link may lead into the
+    /// `others`.
+    ///
+    /// Even a complete final pass leaves the markers, so it can be repeated until `unmark_with_volumes` is called. It
+    /// adds the paths that this call needs to `volumes`.
     pub(crate) fn run_among(
         &self,
         others: &[PathBuf],
@@ -94,7 +101,8 @@ impl Import<'_> {
         })
     }
 
-    /// A complete final pass ends with `conclude`, which gets the target and the copies of volumes in it.
+    /// Makes one pass. A complete final pass ends by calling `conclude` with the target and the copies of volumes in
+    /// it.
     fn pass(
         &self,
         others: &[PathBuf],
@@ -105,7 +113,7 @@ impl Import<'_> {
         let mount = RootedPath::open_root(self.mount).map_err(|error| failed("opening", self.mount, error))?;
         let into = mount.join(relative_target(self.mount, self.into)?);
         apart(&source.path(), &mount.path())?;
-        // First, so that nothing is found out that can't be told.
+        // The report is created first, so that a wrong path fails before there are findings to lose.
         let file = self.report.map(create_report).transpose()?;
         let (into, _held_until_the_end) = begin(&source, &into)?;
         let plan = pass::Plan {
@@ -127,7 +135,7 @@ impl Import<'_> {
             return Err(error);
         }
         let whole = report.is_whole(self.accept);
-        // Durable first: without its mark it can't be continued.
+        // The files must be durable before the marker is removed, because the import cannot be continued without it.
         sync(
             &into,
             "everything was imported but may not be on two disks yet; see `holdfast status`, then repeat the command:",
@@ -145,7 +153,7 @@ impl Import<'_> {
     }
 }
 
-/// Ends an import that was interrupted after its source had been retired.
+/// Removes the marker of an import that was interrupted after its source had been retired.
 pub fn unmark(into: &Path) -> Result<()> {
     unmark_with_volumes(into, &[])
 }
@@ -162,7 +170,7 @@ pub(crate) fn unmark_with_volumes(into: &Path, volumes: &[OsString]) -> Result<(
     Ok(())
 }
 
-/// Makes `into` a verified copy of `source`, except for what is spared. Both are roots.
+/// Makes `into` a verified copy of `source`, except for what is spared. Both paths must have been opened as roots.
 pub(crate) fn copy_tree(
     source: &RootedPath,
     into: &RootedPath,
@@ -179,7 +187,7 @@ pub(crate) fn copy_tree(
         others: &[],
     };
     let (report, outcome) = pass::run(&plan, observer)?;
-    // The pass's advice is meant for `holdfast import`.
+    // Only the root cause is kept, because the advice in the pass's error is meant for `holdfast import`.
     outcome.map_err(|error| anyhow::anyhow!("copying into the mount: {}", error.root_cause()))?;
     anyhow::ensure!(
         report.is_whole(false),
@@ -189,7 +197,8 @@ pub(crate) fn copy_tree(
     Ok(())
 }
 
-/// Makes one pass from the mount to a local directory. Both are roots. Only the last pass fails if the source changes.
+/// Makes one pass from the mount to a local directory. Both paths must have been opened as roots. Only the `last` pass
+/// fails if the source changes.
 pub(crate) fn copy_out(
     source: &RootedPath,
     into: &RootedPath,
@@ -228,7 +237,7 @@ fn failed(what: &'static str, path: &Path, source: impl Into<std::io::Error>) ->
     }
 }
 
-/// The report names private files, so a new one is closed to other users.
+/// Creates the report file. It names private files, so a new one is closed to other users.
 fn create_report(path: &Path) -> Result<File> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC;
     let created = match path.to_str() {
@@ -251,7 +260,8 @@ pub fn is_unfinished(directory: &Path) -> bool {
     RootedPath::open_root(directory).is_ok_and(|it| matches!(mark(&it), Ok(Some(_))))
 }
 
-/// Marks the target as this source's, unless it holds anything else. Returns it as a root, and its lock.
+/// Creates and locks the target, and marks it as the import of this source. It refuses a target that has anything but
+/// an earlier pass from the same source. Returns the target, opened as a root, and its lock.
 fn begin(source: &RootedPath, target: &RootedPath) -> Result<(RootedPath, File)> {
     let into = &target.path();
     let refuse = |problem| Error::Path {
@@ -288,7 +298,7 @@ fn begin(source: &RootedPath, target: &RootedPath) -> Result<(RootedPath, File)>
     let held = crate::directory_lock::take(&root).map_err(|error| failed("locking", into, error))?;
     let held = held.ok_or_else(|| refuse("another import into this directory is running; wait until it ends"))?;
     let is_empty = |path: &RootedPath| {
-        // A volume that was just made has only lost+found.
+        // A newly formatted volume has only lost+found, and counts as empty.
         let is_other =
             |entry: &std::io::Result<(OsString, _)>| !matches!(entry, Ok((name, _)) if name == pass::LOST_FOUND);
         let other = path
@@ -305,6 +315,9 @@ fn begin(source: &RootedPath, target: &RootedPath) -> Result<(RootedPath, File)>
     ]
     .concat();
     let (known, empty) = (mark(&root)?, is_empty(&root)?);
+
+    // An import from this source is continued, unless the source looks unmounted: the pass would then delete all
+    // copies.
     if known.as_ref() == Some(&own) {
         if !empty && is_empty(source)? {
             return Err(Error::Path {
@@ -332,7 +345,8 @@ fn begin(source: &RootedPath, target: &RootedPath) -> Result<(RootedPath, File)>
     Ok((root, held))
 }
 
-/// The directory's own attributes are the source's from here on.
+/// Removes the import's markers, and keeps the times of their directories. Those then have only the source's
+/// attributes.
 fn finish(into: &RootedPath, volumes: &[RootedPath]) -> Result<()> {
     for (path, name) in volumes.iter().map(|volume| (volume, VOLUME)).chain([(into, MARK)]) {
         let unmarked = path.node().and_then(|node| {
@@ -348,7 +362,8 @@ fn finish(into: &RootedPath, volumes: &[RootedPath]) -> Result<()> {
     )
 }
 
-/// All changes form one log: what is before this directory's last change is durable with it.
+/// Makes everything that was imported durable. Syncing the top directory is enough, because all changes on the mount
+/// form one log.
 fn sync(into: &RootedPath, or_say: &'static str) -> Result<()> {
     let synced = into.open_directory().and_then(|directory| directory.sync_all());
     synced.map_err(|source| failed(or_say, &into.path(), source))
@@ -376,6 +391,7 @@ fn relative_target<'a>(mount: &Path, into: &'a Path) -> Result<&'a Path> {
     Ok(inside)
 }
 
+/// Fails if the source and the mount contain each other.
 fn apart(source: &Path, mount: &Path) -> Result<()> {
     if source.starts_with(mount) || mount.starts_with(source) {
         return Err(Error::Path {

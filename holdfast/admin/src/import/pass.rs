@@ -1,5 +1,8 @@
-//! One pass over the source: directories in order by one thread, files by several, and at the end what only the end can
-//! set: the directories' own attributes, which each new name in them changes.
+//! One pass of an import, which makes the target equal to the source.
+//!
+//! One thread walks the directories, removes from the target what the source does not have, and queues the files for
+//! several worker threads. The directories get their own attributes at the end, because each new entry changes their
+//! times. A final pass then checks that nothing in the source has changed since it began.
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
@@ -24,34 +27,38 @@ use crate::clock::Clock;
 use crate::words::bytes as amount;
 use crate::{Observer, escape};
 
-/// Each waits for the network most of the time.
+/// The number of threads that copy files. Each waits for the network most of the time.
 const WORKERS: usize = 8;
 
-/// Longer than the time of a change may be older than its moment: times of files tick.
+/// File times come from a coarse clock, so the time of a change may be earlier than the change, by less than this.
 const TICK: Duration = Duration::from_millis(20);
 
-/// A source on another machine's disk may go by that one's clock.
+/// How far a change time may be in the future and still be believed. A source on a network file system may get its
+/// times from another machine's clock.
 const AHEAD_MS: i64 = 10_000;
 
-/// What `mkfs.ext4` makes, and nobody's data.
+/// `mkfs.ext4` creates this directory, which is not part of the data.
 pub(super) const LOST_FOUND: &str = "lost+found";
 
+/// What a pass is asked to do.
 pub(super) struct Plan<'a> {
     pub(super) source: &'a RootedPath,
     pub(super) into: &'a RootedPath,
+    /// True for the final pass, which checks that the source has not changed.
     pub(super) last: bool,
+    /// True if files are compared by hash even if their size and time agree.
     pub(super) thorough: bool,
-    /// What can't be read stays away, and this is the end of it.
+    /// True if the import may finish without the files that cannot be read.
     pub(super) accept: bool,
     pub(super) spared: &'a Spared<'a>,
     /// The directories that are imported together with this one.
     pub(super) others: &'a [PathBuf],
 }
 
-/// Takes a file out of the target.
+/// A function that takes a file out of the target.
 pub(crate) type Removal<'a> = &'a (dyn Fn(&RootedPath) -> io::Result<()> + Sync);
 
-/// What a pass leaves of the target. The paths are relative to it.
+/// What a pass must leave alone in the target. The paths are relative to the target.
 #[derive(Default)]
 pub(crate) struct Spared<'a> {
     /// These are neither removed nor written.
@@ -62,7 +69,7 @@ pub(crate) struct Spared<'a> {
     pub(crate) removal: Option<Removal<'a>>,
 }
 
-/// An inode that isn't a directory, as it was when its directory was read.
+/// An inode that is not a directory, for a worker to import. `meta` is from when its directory was read.
 pub(super) struct Job {
     pub(super) from: RootedPath,
     pub(super) to: RootedPath,
@@ -73,21 +80,24 @@ pub(super) struct Pass<'a> {
     pub(super) plan: &'a Plan<'a>,
     pub(super) report: Report,
     pub(super) progress: Progress<'a>,
-    /// Files of a final pass that still lack their times.
+    /// The recently written files whose copies get their times only at the end of a final pass.
     pub(super) recent: Mutex<Vec<(RootedPath, Metadata)>>,
-    /// Why nothing more can be brought in.
+    /// The path and the error that have ended the pass early.
     ended: OnceLock<(PathBuf, io::Error)>,
 }
 
-/// A moment no earlier than the times of all changes before the call, and earlier than those of all behind it; where the
-/// source's file system counts in seconds, those of the same second are taken for earlier ones.
+/// Returns the start time of a pass. Changes before the call have change times up to it, and those after the call have
+/// later ones, because this waits for the clock of file times to advance.
+///
+/// If the source's file system counts in seconds, changes in the same second count as earlier ones.
 fn begin() -> i64 {
     let now_ms = wall_ms();
     after(TICK).recv().ok();
     now_ms
 }
 
-/// What was found, and whether the pass came to its end.
+/// Runs one pass. Returns its report, and the error that has ended it early, if any. The outer error means that it did
+/// not begin.
 pub(super) fn run(plan: &Plan<'_>, observer: &dyn Observer) -> anyhow::Result<(Report, anyhow::Result<()>)> {
     let top = plan.source.metadata();
     let top = top.with_context(|| format!("opening {}", escape::path(plan.source.path())))?;
@@ -95,6 +105,8 @@ pub(super) fn run(plan: &Plan<'_>, observer: &dyn Observer) -> anyhow::Result<(R
     let (bytes, inodes) = measure(&plan.source.path(), observer)?;
     check_room(plan, bytes)?;
     let pass = Pass::new(plan, Progress::new(bytes, inodes, observer));
+
+    // Walk the source on this thread, while the workers copy the files.
     let (jobs, taken) = bounded(4 * WORKERS);
     let directories = thread::scope(|threads| {
         for _ in 0..WORKERS {
@@ -108,6 +120,7 @@ pub(super) fn run(plan: &Plan<'_>, observer: &dyn Observer) -> anyhow::Result<(R
         walked
     });
     let outcome = directories.and_then(|directories| {
+        // All entries exist now, so the directories can get their attributes, each before its parent.
         for (from, to) in directories.iter().rev() {
             pass.directory_attributes(from, to);
         }
@@ -143,13 +156,13 @@ fn advice(error: &io::Error) -> &'static str {
     }
 }
 
-/// Bytes on the source's disk and inodes, for the progress.
+/// Returns the bytes that the source takes on its disk, and the number of its inodes.
 pub(crate) fn measure(source: &Path, observer: &dyn Observer) -> anyhow::Result<(u64, u64)> {
     let (mut bytes, mut inodes) = (0, 0);
     let mut linked = HashSet::new();
     let mut directories = vec![source.to_owned()];
     while let Some(directory) = directories.pop() {
-        // What can't be read is told by the pass itself.
+        // The pass itself reports what cannot be read.
         let Ok(entries) = fs::read_dir(&directory) else {
             continue;
         };
@@ -169,7 +182,8 @@ pub(crate) fn measure(source: &Path, observer: &dyn Observer) -> anyhow::Result<
     Ok((bytes, inodes))
 }
 
-/// Only for a first pass: later ones replace what is there.
+/// Fails if an empty target has no room for the source. A target with files is not checked, because the pass replaces
+/// what is there.
 fn check_room(plan: &Plan<'_>, bytes: u64) -> anyhow::Result<()> {
     let (source, into) = (escape::path(plan.source.path()), escape::path(plan.into.path()));
     let empty = plan
@@ -195,7 +209,8 @@ pub(super) fn same_kind(one: &Metadata, other: &Metadata) -> bool {
     one.mode() & libc::S_IFMT == other.mode() & libc::S_IFMT
 }
 
-/// An error where the copy of a volume would be taken for something that is gone.
+/// Fails if `to` is marked as the copy of a volume. The caller has found nothing mounted on its source, and would
+/// otherwise take the volume's files for deleted.
 fn keep_volume(to: &RootedPath) -> io::Result<()> {
     if to.node()?.attribute(VOLUME)?.is_none() {
         return Ok(());
@@ -227,9 +242,9 @@ impl<'a> Pass<'a> {
 }
 
 impl Pass<'_> {
-    /// The mount refuses: nothing else would succeed either.
+    /// Ends the pass because of an error of the target that all other files would get too.
     pub(super) fn end(&self, path: &RootedPath, error: impl Into<io::Error>) {
-        // The first one counts.
+        // Only the first error is kept.
         let _ = self.ended.set((path.path(), error.into()));
     }
 
@@ -251,7 +266,7 @@ impl Pass<'_> {
         path.remove_directory()
     }
 
-    /// The directory is closed to other users until it gets its attributes.
+    /// Creates a directory, or prepares an existing one. It is closed to other users until it gets its attributes.
     fn make_directory(&self, to: &RootedPath, source: &Metadata) -> io::Result<()> {
         if to.create_directory()? || self.plan.spared.attributes.contains(to.relative()) {
             return Ok(());
@@ -264,7 +279,7 @@ impl Pass<'_> {
     }
 
     fn work(&self, jobs: &Receiver<Job>) {
-        // To the end of the queue also after a failure: the walker waits for room in it.
+        // The queue is drained even after a failure, because the walker may be waiting for room in it.
         for job in jobs {
             if !self.has_ended() {
                 self.file(&job);
@@ -272,7 +287,8 @@ impl Pass<'_> {
         }
     }
 
-    /// All directories, each after the one that it is in.
+    /// Walks the source, creates the directories in the target and queues the files. Returns the source and the copy of
+    /// each directory, with every parent before its children.
     fn walk(&self, jobs: &Sender<Job>, top: Metadata) -> anyhow::Result<Vec<(RootedPath, RootedPath)>> {
         let mut directories = Vec::new();
         let (source, into) = (self.plan.source.path(), self.plan.into);
@@ -285,14 +301,16 @@ impl Pass<'_> {
             );
         }
         let own_device = into.metadata().with_context(|| unreadable(&into.path()))?.dev();
-        // `leave` also copies a directory that has stayed local, within one file system.
+        // The target is not always the mount: `holdfast leave` also copies a directory that has stayed local, within
+        // one file system.
         let is_into_mount = rustix::fs::fstatfs(into.open_directory()?)?.f_type == libc::FUSE_SUPER_MAGIC;
         if let Err(error) = self.make_directory(into, &top) {
             self.end(into, error);
         }
         let mut ahead = vec![(self.plan.source.clone(), into.clone(), top)];
+        // The copy of the first name of each source inode that has hard links, by device and inode number.
         let mut first_names: HashMap<(u64, u64), RootedPath> = HashMap::new();
-        // Inodes of the copy with several names, and whose they are.
+        // For each inode of the target that has hard links, the source inode whose copy it is. See `prune`.
         let mut claims = HashMap::new();
         while let Some((from, to, listed)) = ahead.pop() {
             if self.has_ended() {
@@ -344,7 +362,7 @@ impl Pass<'_> {
                 }
                 let job = Job { from, to, meta };
                 if let Some(inode) = linked {
-                    // At once: its further names lead to it.
+                    // This file is not queued, because it must exist before its other names are linked to it.
                     self.file(&job);
                     first_names.insert(inode, job.to);
                 } else if jobs.send(job).is_err() {
@@ -356,7 +374,8 @@ impl Pass<'_> {
         Ok(directories)
     }
 
-    /// A volume that was mounted here in an earlier pass and isn't now would look as if everything in it had gone.
+    /// Marks the copy of a directory on which a volume is mounted. It fails if one was mounted there in an earlier pass
+    /// and is not now, because all its files would seem to have been deleted.
     fn volume(&self, from: &RootedPath, to: &RootedPath, is_mounted: bool) -> anyhow::Result<()> {
         let context = || format!("marking {}", escape::path(to.path()));
         if is_mounted {
@@ -373,7 +392,8 @@ impl Pass<'_> {
         Ok(keep_volume(to)?)
     }
 
-    /// What is in a directory; without what is known of it where it can't be looked at. None: it is another one by now.
+    /// Lists a directory of the source. An entry's metadata is `None` if it cannot be read. Returns `None` if another
+    /// directory has taken the name since `listed` was read.
     fn entries(
         &self,
         directory: &RootedPath,
@@ -396,7 +416,7 @@ impl Pass<'_> {
             }
             match inside.join(&name).metadata() {
                 Ok(meta) => drop(found.insert(name, Some(meta))),
-                // Removed meanwhile.
+                // The entry was removed after the listing.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => {
                     self.report
@@ -408,15 +428,14 @@ impl Pass<'_> {
         Ok(Some(found))
     }
 
-    /// Whoever changed anything in the source since the pass began did it beside us: it isn't as it was when it was copied,
-    /// or needn't be.
+    /// Reports everything in the source that has changed since the pass began, because its copy may be outdated.
     fn sweep(&self, began_ms: i64) -> anyhow::Result<()> {
         let mut directories = vec![self.plan.source.clone()];
         let look = |path: &RootedPath| {
             let Ok(meta) = path.metadata() else { return };
             let seconds_ms = meta.ctime().saturating_mul(1000);
             let changed_ms = seconds_ms.saturating_add(meta.ctime_nsec() / 1_000_000);
-            // The clock was set back since, or nobody could have changed it then.
+            // A time this far in the future cannot be from a change during the pass. The clock may have been set back.
             if changed_ms > wall_ms() + AHEAD_MS {
                 self.report.note(
                     path,
@@ -428,7 +447,7 @@ impl Pass<'_> {
         };
         look(self.plan.source);
         while let Some(directory) = directories.pop() {
-            // What can't be read was told before.
+            // The walk has already reported a directory that cannot be read.
             for entry in directory.entries().into_iter().flatten() {
                 let (name, kind) = entry.with_context(|| format!("reading {}", escape::path(directory.path())))?;
                 let path = directory.join(name);
@@ -441,8 +460,11 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Takes away what the source has no longer, or has as something else; also a name that leads to an inode which the
-    /// source has under other names alone: writing to it would change those.
+    /// Removes the entries of a target directory that the source lacks, or has with another type.
+    ///
+    /// It also removes a name that is a hard link in the target, but whose source is a separate file, because writing
+    /// to it would change the other names too. `claims` maps each such inode of the target to the first source inode
+    /// that was seen for it.
     fn prune(
         &self,
         to: &RootedPath,
@@ -469,7 +491,7 @@ impl Pass<'_> {
                 continue;
             }
             let same = match wanted.get(&name) {
-                // It is there, and can't be looked at: the copy may be the last one.
+                // The source has this name but cannot be read, so the copy may be the only one left.
                 Some(None) => continue,
                 Some(Some(meta)) => Some(meta).filter(|meta| same_kind(meta, &there)),
                 None => None,
@@ -512,7 +534,7 @@ pub(super) fn wall_ms() -> i64 {
 mod tests {
     use super::*;
 
-    /// Whoever stops the PBX and calls the last pass at once isn't told that somebody still writes.
+    /// An operator who stops the PBX and starts the final pass at once must not be told that something still writes.
     #[test]
     fn what_changes_after_the_beginning_is_told_and_nothing_from_before() {
         let source = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! A line that says how far a pass is: replaced in a terminal, a new one now and then elsewhere.
+//! Shows the progress of a pass. On a terminal it is one line that is updated, and elsewhere a new line every ten
+//! seconds.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,8 +10,9 @@ use holdfast_beneath::RootedPath;
 use crate::clock::Stopwatch;
 use crate::{Observer, escape, words};
 
+/// How often the line on a terminal is updated.
 const EVERY: Duration = Duration::from_millis(100);
-/// Into a file or a journal.
+/// How often a line is written to a file or the journal.
 const LINE_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) struct Progress<'a> {
@@ -20,6 +22,7 @@ pub(super) struct Progress<'a> {
     bytes: AtomicU64,
     inodes: AtomicU64,
     began: Stopwatch,
+    /// When the progress was last shown, counted from `began`.
     shown: Mutex<Duration>,
 }
 
@@ -49,7 +52,7 @@ impl<'a> Progress<'a> {
     fn show(&self, path: &RootedPath) {
         let terminal = self.observer.shows_progress();
         let elapsed = self.began.elapsed();
-        // Who finds it taken needn't show anything.
+        // If another thread has the lock, that one shows the progress.
         let Ok(mut shown) = self.shown.try_lock() else { return };
         if elapsed < *shown + if terminal { EVERY } else { LINE_EVERY } {
             return;

@@ -1,4 +1,7 @@
-//! What a pass has done and what it couldn't do.
+//! Collects the counts and findings of a pass from all its threads, and formats them for the operator.
+//!
+//! A *problem* is something that could not be imported. A *changing* file was written during the pass. A *note* is only
+//! for information.
 
 use std::path::Path;
 use std::sync::Mutex;
@@ -9,7 +12,7 @@ use holdfast_beneath::RootedPath;
 use crate::escape;
 use crate::words::{bytes, count};
 
-/// Problems that are printed; the report's file has all.
+/// The most problems, and the most notes, that are printed. The report file has all.
 const SHOWN: usize = 10;
 
 #[derive(Default)]
@@ -19,17 +22,18 @@ pub(super) struct Report {
     pub(super) links: AtomicU64,
     pub(super) others: AtomicU64,
     pub(super) removed: AtomicU64,
-    /// Bytes that were written: of a file that had changed, only what differed.
+    /// The number of bytes that were written. Of a changed file, only the pieces that differ are written.
     pub(super) written: AtomicU64,
-    /// Files whose copy was read back and compared by hash in this pass.
+    /// The number of files whose copies were read back and compared by hash in this pass.
     pub(super) verified: AtomicU64,
-    /// Files that agreed in size and time with a copy that was verified when it was made.
+    /// The number of files that were skipped, because their size and time agree with a copy that an earlier pass has
+    /// verified.
     pub(super) unchanged: AtomicU64,
-    /// Files that changed while they were copied, by their path.
+    /// The paths of the files that changed while they were copied.
     changing: Mutex<Vec<String>>,
     problems: Mutex<Vec<String>>,
     notes: Mutex<Vec<String>>,
-    /// Copies of directories on which another file system is mounted.
+    /// The copies of the directories on which another file system is mounted.
     volumes: Mutex<Vec<RootedPath>>,
 }
 
@@ -66,7 +70,7 @@ impl Report {
         self.volumes.lock().expect("no panic under the lock").clone()
     }
 
-    /// Nothing was written to meanwhile, and nothing is missing but what the caller has `accepted` as lost.
+    /// Returns true if nothing has changed during the pass, and everything was imported or the losses are `accepted`.
     pub(super) fn is_whole(&self, accepted: bool) -> bool {
         locked(&self.changing).is_empty() && (accepted || locked(&self.problems).is_empty())
     }
@@ -75,6 +79,7 @@ impl Report {
         !locked(&self.problems).is_empty()
     }
 
+    /// Returns the content of the report file, with one finding on each line.
     pub(super) fn lines(&self) -> String {
         let mut out = String::new();
         for (kind, list) in [
@@ -89,6 +94,7 @@ impl Report {
         out
     }
 
+    /// Returns the counts, the findings and the advice on what to do next. `file` is the path of the report file.
     pub(super) fn text(&self, last: bool, accept: bool, source: &Path, file: Option<&Path>) -> String {
         let mut out = format!(
             "{}, {}, {} and {} imported; {} written, {} verified by hash, {} unchanged since an earlier pass, {} \
@@ -145,7 +151,7 @@ impl Report {
         out
     }
 
-    /// Returns the findings that a further pass would have too.
+    /// Returns the first problems and notes, which a further pass would find too.
     pub(super) fn lasting(&self) -> String {
         let mut out = String::new();
         let (problems, notes) = (locked(&self.problems), locked(&self.notes));
@@ -160,7 +166,7 @@ impl Report {
         out
     }
 
-    /// What an operator should know of, also of a pass that ended early.
+    /// Returns the findings for the operator, including the changing files. They also apply to a pass that ended early.
     pub(super) fn found(&self, file: Option<&Path>) -> String {
         let mut out = self.lasting();
         let changing = locked(&self.changing);

@@ -1,4 +1,5 @@
-//! The checks and warnings of `holdfast recover --alone`.
+//! The checks and warnings of `holdfast recover --alone`, which lets the last node serve without a quorum. They look
+//! for signs that the other nodes still serve, because two sets of data can never be merged.
 
 use std::io::ErrorKind;
 
@@ -9,7 +10,7 @@ use holdfast_host::preflight::network::{connect, interfaces, is_local};
 use crate::client::block_on;
 use crate::{escape, install};
 
-/// Refuses unless this node can serve and no other host seems to. Returns warnings about machines that are still on.
+/// Fails unless this node can serve and no other host seems to. Returns warnings about machines that are still on.
 pub(super) fn check(config: &Config) -> Result<String> {
     let own = &config.cluster.nodes[config.this];
     ensure!(
@@ -20,6 +21,7 @@ pub(super) fn check(config: &Config) -> Result<String> {
         escape::path(&config.file),
         remote_warning(config)
     );
+    // Silence from the other nodes means something only if this node's own network works.
     ensure!(
         is_local(own.address),
         "this machine does not have {}, so it cannot look for the other nodes. Fix its network. Nothing was changed",
@@ -37,7 +39,7 @@ pub(super) fn check(config: &Config) -> Result<String> {
     let [one, other] = [1, 2].map(|step| check_peer(own, &config.cluster.nodes[(config.this + step) % 3]));
     let warnings = block_on(async { tokio::try_join!(one, other) })?;
     if let Some(vip) = &config.vip {
-        // Where an API moves the address, the network itself answers ARP requests for it.
+        // Where a cloud's API moves the address, the network itself answers ARP requests for it.
         let trusts_arp = vip.probe && vip.commands.acquire.is_empty();
         for address in vip
             .addresses()
@@ -59,7 +61,8 @@ pub(super) fn check(config: &Config) -> Result<String> {
     Ok(warnings.0 + &warnings.1 + &remote_warning(config))
 }
 
-/// Silence proves nothing if the other nodes are behind a router or a tunnel.
+/// Returns a warning unless all three nodes and the VIP are in this node's network. If the other nodes are behind a
+/// router or a tunnel, their silence does not prove that they are off.
 pub(super) fn remote_warning(config: &Config) -> String {
     let [own, one, other] = [0, 1, 2].map(|step| &config.cluster.nodes[(config.this + step) % 3]);
     let is_shared = |(address, prefix)| {
@@ -84,6 +87,7 @@ pub(super) fn remote_warning(config: &Config) -> String {
     )
 }
 
+/// Fails if the peer's daemon answers. Returns a warning if its machine is on, and otherwise an empty text.
 async fn check_peer(own: &Node, peer: &Node) -> Result<String> {
     let (name, address) = (&peer.name, peer.address);
     match tokio::join!(

@@ -15,8 +15,10 @@ use crate::outcome::{State, Waiter};
 const ACTIVE_WITHIN: Duration = Duration::from_secs(20);
 
 impl Recovery<'_> {
+    /// Asks the operator, gives the daemon the confirmation, and waits for a node to become active.
     pub fn start_empty(&self) -> Result<()> {
         let config = self.config;
+        // A dry run first shows whether the daemon would refuse, before the operator is asked.
         block_on(confirm(config, true))?;
         self.dialogue.explain(&format!(
         "Cluster {} will create a new, EMPTY file system and start the PBX on it.\n\nIf the store of any node still \

@@ -1,5 +1,8 @@
-//! `holdfast recover`: two nodes are lost for good, and the third is to go on. It tells what may be missing, asks, and
-//! makes this node's replica the beginning of a new history. The other nodes' old stores are refused from then on.
+//! `holdfast recover`: lets one node go on after the other two are lost for good.
+//!
+//! It explains what may be missing, asks the operator, and makes this node's replica the beginning of a new *history*,
+//! which is the identity of a file system. The other nodes' old stores are refused from then on. See
+//! docs/adr/0015-recovery-of-the-last.md.
 
 mod alone;
 mod empty;
@@ -30,7 +33,7 @@ use crate::kept::{self, KeptStore};
 /// This file in the store's directory has one line for the beginning of a recovery, and one for its end.
 const RECORD: &str = "recovered.jsonl";
 
-/// The operator of a recovery.
+/// How a recovery talks to the operator.
 pub trait Dialogue {
     /// Shows the result. The text ends with its own newline.
     fn report(&self, text: &str) -> Result<()>;
@@ -46,7 +49,8 @@ pub struct Recovery<'a> {
 }
 
 impl Recovery<'_> {
-    /// Without `force` or `alone`, this only tells what would be lost.
+    /// Makes the cluster continue from this node's store. With `alone`, the node then serves without waiting for a
+    /// peer. Without `force` or `alone`, this only explains what would be lost.
     pub fn continue_from_here(&self, force: bool, alone: bool) -> Result<()> {
         let config = self.config;
         let store = &config.store.path;
@@ -56,11 +60,15 @@ impl Recovery<'_> {
         } else {
             alone::remote_warning(config)
         };
+
+        // An interrupted recovery has been confirmed already, so it is finished without a question.
         let was_interrupted = (force || alone) && self.go_on()?;
         if was_interrupted && !alone {
             self.dialogue.report(&next_steps(config, false))?;
             return Ok(());
         }
+
+        // Explain what would be lost, and get the confirmation.
         let found = open_store(config)?;
         ensure!(
             !alone || found.last().0 > 0,
@@ -83,7 +91,7 @@ impl Recovery<'_> {
         }
         self.ask_for_name()?;
         if alone {
-            // The questions may have been open for a long time.
+            // Check again, because the questions may have been open for a long time.
             alone::check(config)?;
         }
         let epoch: u64 = rand::rng().random_range(1..=u64::MAX);
@@ -91,7 +99,7 @@ impl Recovery<'_> {
             Found::Current(opened) => opened.recovered.hard_state.term,
             Found::Kept(kept) => kept.record.term,
         };
-        // This comes before any change, so that an interrupted recovery has its line too.
+        // Record the recovery before any change, so that an interrupted one has its line too.
         let begun = json!({
             "recovery": "begun",
             "alone": alone,
@@ -101,6 +109,8 @@ impl Recovery<'_> {
             "epoch": format!("{epoch:016x}"),
         });
         record(config, begun)?;
+
+        // The store changes from here on.
         let opened = match found {
             Found::Current(opened) => *opened,
             Found::Kept(kept) => kept.restore(rand::rng().random()).context(
@@ -164,7 +174,7 @@ impl Recovery<'_> {
 /// The state from which the cluster would continue.
 enum Found {
     Current(Box<Opened<RealDisk, Rocks>>),
-    /// The store's resync is unfinished, and it has kept the state from before.
+    /// The store's resync is unfinished, and this is the consistent state that it has kept from before.
     Kept(Box<KeptStore>),
 }
 
@@ -177,6 +187,7 @@ impl Found {
     }
 }
 
+/// Opens the store's current state if a recovery can start from it, and otherwise the state from before its resync.
 fn open_store(config: &Config) -> Result<Found> {
     let store = &config.store.path;
     let disk = RealDisk::open(store).with_context(|| format!("opening the store directory {}", escape::path(store)))?;
@@ -204,7 +215,7 @@ fn open_store(config: &Config) -> Result<Found> {
     Err(refusal.into())
 }
 
-/// Appends a line that tells a later reader what was done here, and when.
+/// Appends a line to the file `RECORD`, which tells a later reader what was done here, and when.
 #[expect(clippy::disallowed_methods, reason = "it is in the store")]
 fn record(config: &Config, mut line: Value) -> Result<()> {
     let path = config.store.path.join(RECORD);

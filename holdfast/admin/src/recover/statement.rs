@@ -1,4 +1,4 @@
-//! What the operator is told before and after a recovery.
+//! The texts that the operator sees before and after `holdfast recover`.
 
 use holdfast_config::Config;
 use holdfast_host::internal::LastHeard;
@@ -22,6 +22,7 @@ pub(super) fn others(config: &Config) -> [&str; 2] {
     [one.min(two), one.max(two)].map(|node| config.cluster.nodes[node].name.as_str())
 }
 
+/// Explains what the recovery would lose, when not to run it, and what follows from it.
 pub(super) fn statement(config: &Config, found: &Found, is_alone: bool) -> anyhow::Result<String> {
     let node = &config.cluster.nodes[config.this].name;
     let [one, two] = others(config);
@@ -139,7 +140,7 @@ fn last_files(opened: &Opened<RealDisk, Rocks>) -> Vec<String> {
     };
     let mut files = changed.files.iter();
     let mut names: Vec<String> = files.by_ref().filter_map(name).take(FILES_NAMED).collect();
-    // Not counted: to find a name takes a search of its directory.
+    // The remaining files are not counted, because finding each name takes a search of its directory.
     names.extend(files.find_map(name).map(|_| "and more".to_owned()));
     names
 }

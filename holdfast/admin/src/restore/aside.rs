@@ -1,7 +1,7 @@
-//! The directory into which a restore moves what it would delete or replace.
+//! The directory `SET_ASIDE`, into which a restore moves the files that it would otherwise delete or replace.
 //!
-//! It is in the mount, so a move copies nothing and the files stay replicated. Each restore has a directory of its own
-//! in it, with the files under their old paths.
+//! It is in the mount, so a move copies nothing and the files stay replicated. Each restore has a subdirectory of its
+//! own, with the files under their old paths. The arguments named `restore` are the name of that subdirectory.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
@@ -14,7 +14,7 @@ use rustix::fs::RenameFlags;
 use crate::classes::CLASS;
 use crate::escape;
 
-/// Returns the directory as a root, if it exists. It fails unless only root can enter it.
+/// Opens the directory as a root, if it exists. It fails if another user than root could enter it.
 pub fn open(mount: &RootedPath) -> io::Result<Option<RootedPath>> {
     let top = match mount.join(SET_ASIDE).to_root() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -34,11 +34,12 @@ pub fn open(mount: &RootedPath) -> io::Result<Option<RootedPath>> {
     }
 }
 
-/// Creates a directory of the mount and its parents, empty, in the directory of one restore. Returns the latter as a root.
+/// Creates an empty counterpart of a directory of the mount, and of its parents, in a restore's subdirectory. Each gets
+/// the owner and mode of its original. Returns that subdirectory, opened as a root.
 fn create_like(mount: &RootedPath, restore: &str, directory: &Path) -> io::Result<RootedPath> {
     let is_new = mount.join(SET_ASIDE).create_directory()?;
     let top = open(mount)?.ok_or(ErrorKind::NotFound)?;
-    // Nothing in here may be archived, or deleted after that.
+    // The directory must not inherit the class `recordings`, or its files would be archived and then deleted.
     if is_new && matches!(top.node()?.attribute(CLASS), Ok(Some(class)) if class == b"recordings") {
         top.node()?.set_attribute(CLASS, b"default")?;
     }
@@ -51,7 +52,8 @@ fn create_like(mount: &RootedPath, restore: &str, directory: &Path) -> io::Resul
     Ok(root)
 }
 
-/// Keeps an empty directory, without which a database may not start. An earlier file of its name stays.
+/// Sets an empty directory aside, because a database may not start without it. If a file that was set aside earlier has
+/// its name, that file stays.
 pub(super) fn copy_directory(mount: &RootedPath, restore: &str, directory: &Path) -> io::Result<()> {
     match create_like(mount, restore, directory) {
         Err(error) if matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::NotADirectory) => Ok(()),
@@ -59,7 +61,8 @@ pub(super) fn copy_directory(mount: &RootedPath, restore: &str, directory: &Path
     }
 }
 
-/// Moves a file of the mount to the directory of one restore. An earlier file there keeps its name.
+/// Moves a file of the mount into a restore's subdirectory. If its path is taken there, it goes into `RESTORE-2`,
+/// `RESTORE-3` and so on, so that nothing is overwritten.
 pub(super) fn move_file(mount: &RootedPath, restore: &str, file: &RootedPath) -> io::Result<()> {
     let move_to = |name: &str| {
         let root = create_like(mount, name, file.relative().parent().unwrap_or(Path::new("")))?;

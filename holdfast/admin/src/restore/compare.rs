@@ -1,4 +1,8 @@
-//! Compares the mount with a downloaded backup, and carries the result out.
+//! Compares the mount with a downloaded backup, and makes it equal by the rules in `restore/mod.rs`.
+//!
+//! A restore has three steps. `plan` decides what happens to each file, `clear_way` sets aside or renames the files
+//! that must go, and `copy` writes the backup's files. Throughout, `saved` is a file in the backup and `live` the one
+//! in the mount.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ffi::{OsStr, OsString};
@@ -21,25 +25,29 @@ use crate::{Observer, escape};
 /// A recorder rewrites the sizes in this part of a WAV file when the call ends.
 const WAV_HEADER_BYTES: u64 = 512;
 
-/// What a directory holds.
+/// What a directory holds, which decides how a restore treats its files.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Kind {
     Plain,
+    /// The files are set aside and restored as a whole, even those that are equal.
     Database,
+    /// No file leaves the directory. One that differs from the backup's is renamed.
     Recordings,
+    /// A file that is newer than the backup's stays, as for voicemail.
     Messages,
 }
 
 /// What is restored, and how each directory is treated.
 #[derive(Default)]
 pub struct Rules {
-    /// The keys are escaped paths. Other directories inherit from their parents.
+    /// The kinds of directories, by their escaped paths. Other directories inherit from their parents.
     pub(crate) kinds: BTreeMap<String, Kind>,
     pub selection: Selection,
 }
 
 impl Rules {
-    /// Without `keeps_newer`, recordings and messages are treated like all other files.
+    /// Derives the kinds from the cluster's classes. Without `keeps_newer`, recordings and messages are treated like
+    /// all other files.
     pub fn new(classes: &Classes, keeps_newer: bool, selection: Selection) -> Self {
         // A directory that was renamed to a configured path keeps its old class, so the configuration counts too.
         let configured = classes.configured.iter().map(|it| (&it.path, &it.class));
@@ -70,13 +78,18 @@ impl Rules {
 #[derive(Clone, Copy, PartialEq)]
 enum Relation {
     Same,
+    /// The file is a recording that begins with the backup's content and has grown since.
     Continues,
+    /// The file differs, and has a later modification time.
     Newer,
     Differs,
     NotInBackup,
 }
 
-/// Once copying has begun, all recordings are out of the way. A file that still differs is an unfinished copy.
+/// Returns what to do with a file of the mount, or `None` if it equals the backup's.
+///
+/// Once copying has begun (`is_copying`), all differing recordings have been renamed. One that still differs is an
+/// unfinished copy, and is replaced.
 fn decide(relation: Relation, kind: Kind, is_copying: bool) -> Option<Action> {
     use Relation::{Continues, Differs, Newer, NotInBackup, Same};
     Some(match (relation, kind) {
@@ -92,21 +105,24 @@ fn decide(relation: Relation, kind: Kind, is_copying: bool) -> Option<Action> {
 #[derive(Clone, Copy)]
 struct Scope<'a> {
     kind: Kind,
-    /// The directory under which its newer files are counted.
+    /// The directory under which the preview counts the path if it is newer than the backup. In a database, that is the
+    /// database's top directory.
     directory: &'a Path,
 }
 
 pub struct Comparison<'a> {
-    /// Both are roots.
+    /// The top directory of the download. This and `mount` must have been opened as roots.
     pub backup: &'a RootedPath,
     pub mount: &'a RootedPath,
     pub rules: &'a Rules,
-    /// An interrupted restore of this backup has begun to copy.
+    /// True if an interrupted restore of this backup has begun to copy.
     pub is_copying: bool,
 }
 
 impl Comparison<'_> {
+    /// Decides what happens to each file. This changes nothing.
     pub fn plan(&self) -> Result<Plan> {
+        // Fail early if the directory for the files that are set aside is not private.
         aside::open(self.mount)?;
         let (mut plan, top) = (Plan::default(), Path::new(""));
         let (saved, live) = (self.backup.metadata()?, self.mount.metadata()?);
@@ -118,7 +134,8 @@ impl Comparison<'_> {
         Ok(plan)
     }
 
-    /// Plans one path and everything below it. Returns true if something of the mount stays there.
+    /// Plans one path and everything below it. Returns true if something that the mount has there is kept or left
+    /// alone.
     fn visit(
         &self,
         path: &Path,
@@ -140,6 +157,7 @@ impl Comparison<'_> {
         }
         let is_kept = self.plan_file(path, saved, live, scope, plan) == Some(Action::Keep);
 
+        // List the directory on both sides, and find out what it holds.
         let shown = escape::path(path);
         let (in_backup, in_mount) = (
             entries(&self.backup.join(path), saved)?,
@@ -160,6 +178,7 @@ impl Comparison<'_> {
         } else {
             path
         };
+        // Only files are moved aside, so an empty directory that goes must be created there separately.
         let is_leaving = !saved.is_some_and(Metadata::is_dir) || (kind == Kind::Database && !self.is_copying);
         if is_leaving && in_mount.is_empty() && live.is_some_and(Metadata::is_dir) {
             plan.empty.push(path.to_owned());
@@ -186,7 +205,7 @@ impl Comparison<'_> {
         Ok(keeps || is_kept)
     }
 
-    /// Plans the path itself, unless it is a directory on both sides.
+    /// Plans the path itself and returns its action, if either side has something other than a directory there.
     fn plan_file(
         &self,
         path: &Path,
@@ -215,7 +234,8 @@ impl Comparison<'_> {
         Some(action)
     }
 
-    /// A file that cannot be read differs, because a restore must also repair corruption.
+    /// Compares a file of the mount with the backup's. One that cannot be read counts as different, because a restore
+    /// must also repair corruption.
     fn relation(&self, path: &Path, saved: Option<&Metadata>, live: &Metadata, kind: Kind) -> Relation {
         let Some(saved) = saved else {
             return Relation::NotInBackup;
@@ -229,17 +249,19 @@ impl Comparison<'_> {
         let is_same = if saved.file_type() != live.file_type() {
             return Relation::Differs;
         } else if kind == Kind::Database && !self.is_copying {
-            // The files that are set aside must be a whole database.
+            // Even an equal file is replaced, because the files that are set aside must be a whole database.
             false
         } else if !live.is_file() {
             from.read_link().ok() == to.read_link().ok()
         } else if kind == Kind::Recordings && live.len() > saved.len() && agree(true) {
             return Relation::Continues;
         } else {
-            // Reading years of recordings would prolong the outage by hours.
+            // A recording with the same size and time is not read. Reading years of them would prolong the outage by
+            // hours.
             saved.len() == live.len() && ((kind == Kind::Recordings && saved_time == live_time) || agree(false))
         };
-        // A copy gets its owner and mode only when it is complete.
+        // A copy gets its owner and mode only when it is complete. An unfinished one has a later time, but is not
+        // newer.
         let is_unfinished =
             self.is_copying && (live.uid(), live.mode() & 0o777) == (rustix::process::geteuid().as_raw(), 0o600);
         match () {
@@ -249,7 +271,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// Sets aside and renames what is in the way. `restore` names this restore's directory among those set aside.
+    /// Sets aside and renames the files that are in the way. `restore` names this restore's subdirectory among the
+    /// files that are set aside.
     ///
     /// Returns the paths that the copy must leave alone.
     pub fn clear_way(&self, plan: &Plan, restore: &str) -> Result<HashSet<PathBuf>> {
@@ -279,7 +302,8 @@ impl Comparison<'_> {
         Ok(spared)
     }
 
-    /// Copies the backup. `paths` come from `clear_way`. A file that has appeared since is set aside too.
+    /// Copies the backup into the mount. `paths` is the result of `clear_way`. A file that has appeared since then is
+    /// set aside too.
     pub fn copy(&self, plan: &Plan, paths: HashSet<PathBuf>, restore: &str, observer: &dyn Observer) -> Result<()> {
         let spared = Spared {
             paths,
@@ -289,8 +313,9 @@ impl Comparison<'_> {
         import::copy_tree(self.backup, self.mount, &spared, observer)
     }
 
+    /// Returns a path of the form `NAME.before-restore-N.EXT` that neither the mount nor the backup has.
     fn unused_name(&self, path: &Path) -> PathBuf {
-        // A name has at most 255 bytes.
+        // The parts are shortened, because a name has at most 255 bytes.
         let shortened =
             |part: &OsStr, most: usize| OsStr::from_bytes(&part.as_bytes()[..part.len().min(most)]).to_owned();
         let mut names = (1..u32::MAX).map(|number| {
@@ -318,7 +343,8 @@ fn is_part_of_sqlite(name: &OsStr, entries: &BTreeMap<OsString, Metadata>) -> bo
     })
 }
 
-/// Returns nothing unless `meta` is that of a directory. During the preview the PBX runs, so files may vanish.
+/// Lists a directory, or returns nothing if `meta` is not that of one. Entries that vanish are skipped, because the PBX
+/// still runs during the preview.
 fn entries(path: &RootedPath, meta: Option<&Metadata>) -> Result<BTreeMap<OsString, Metadata>> {
     let mut found = BTreeMap::new();
     if meta.is_some_and(Metadata::is_dir) {
@@ -338,6 +364,7 @@ fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
+/// Hashes the first `len` bytes of a file. With `skips_wav_header`, the header of a WAV file is left out.
 fn hash_beginning(path: &RootedPath, len: u64, skips_wav_header: bool) -> io::Result<blake3::Hash> {
     let (mut file, mut header) = (path.open_file(OFlags::RDONLY)?.take(len), Vec::new());
     file.by_ref().take(WAV_HEADER_BYTES).read_to_end(&mut header)?;

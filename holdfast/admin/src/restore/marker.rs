@@ -15,22 +15,26 @@ use super::Selection;
 use crate::clock::Clock;
 use crate::escape;
 
-/// The value of [`RESTORE_MARKER`].
+/// The options and the progress of an unfinished restore, from which any node can resume it. It is stored as JSON in
+/// the extended attribute [`RESTORE_MARKER`] of the mount's top directory.
 #[derive(Serialize, Deserialize)]
 pub struct Marker {
-    /// Earlier releases wrote `backup`. They must fail to read this marker, because they would delete what is set aside.
+    /// The backup's id. Earlier releases wrote it as `backup`. The other name makes them fail to read this marker,
+    /// because they would delete the files that are set aside.
     #[serde(rename = "backup_id", alias = "backup")]
     pub(crate) backup: String,
     pub(crate) host: String,
     pub(crate) delete_newer_recordings: bool,
+    /// True if the restore starts the PBX at its end.
     pub(crate) start_pbx: bool,
+    /// True once the files that were in the way have been set aside, and the copy has begun.
     pub(crate) copying: bool,
     #[serde(default)]
     pub(crate) selection: Selection,
     /// The name of this restore's directory in [`holdfast_host::SET_ASIDE`].
     #[serde(default = "name_by_time")]
     pub(crate) set_aside: String,
-    /// The procedure that has written this. Without one, only an operator resumes the restore.
+    /// The procedure that has written this marker. Without one, only an operator resumes the restore.
     pub(crate) procedure: Option<Origin>,
     /// Whether the PBX worked before the restore.
     pub(crate) was_working: Option<bool>,
@@ -39,6 +43,7 @@ pub struct Marker {
     pub(crate) without_archive: bool,
 }
 
+/// Returns a name for a restore's directory of set-aside files, from the current time in UTC.
 pub(crate) fn name_by_time() -> String {
     let now = jiff::Timestamp::from_millisecond(Clock::read().now_unix_ms.cast_signed());
     now.unwrap_or_default().strftime("%Y%m%dT%H%M%SZ").to_string()
@@ -71,14 +76,15 @@ impl Marker {
     }
 }
 
-/// Returns this node's status if a restore can run here.
+/// Returns this node's status if a restore can run here: it must be the active node, and no node may run a release that
+/// ignores the marker.
 pub fn active_here(cluster: &ClusterStatus) -> Result<&NodeStatus> {
     let heard = cluster
         .nodes
         .iter()
         .filter(|it| !it.removed && it.last_heard_unix_ms > 0);
     let mut nodes = heard.filter_map(|it| it.status.as_ref());
-    // A node that is being resynced reports little else.
+    // A node that is being resynced is exempt, because its status lacks most fields.
     if let Some(older) = nodes.clone().find(|it| !it.guards_restores && it.copy.is_none()) {
         bail!(
             "{} runs an older release, which could start the PBX during a restore; upgrade it first",
@@ -92,7 +98,7 @@ pub fn active_here(cluster: &ClusterStatus) -> Result<&NodeStatus> {
     })
 }
 
-/// Opens the active mount. The returned file keeps other restores and imports away.
+/// Opens the active mount and locks it. The returned file keeps other restores and imports out until it is closed.
 pub fn lock(path: &Path) -> Result<(RootedPath, File)> {
     let opened = RootedPath::open_root(path).and_then(|mount| Ok((mount.open_directory()?, mount)));
     let (root, mount) = opened.with_context(|| format!("opening {}", escape::path(path)))?;

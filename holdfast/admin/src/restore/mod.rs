@@ -1,10 +1,11 @@
 //! Makes the mount equal to a downloaded backup. The rules are:
 //!
-//! 1. No file is deleted or overwritten. One that must go is moved to a directory of root's (`aside`).
+//! 1. No file is deleted or overwritten. One that must go is *set aside*: it is moved to a directory that only root can
+//!    enter (`aside`).
 //! 2. The selected paths become exactly the backup, except as rules 4 and 5 say. Nothing else changes (`selection`).
 //! 3. A database is restored as a whole, and the previous one is set aside as a whole.
 //! 4. No recording leaves its directory. One that is in the way of a different file gets another name.
-//! 5. In a directory of messages, a file that is newer than the backup's stays in place.
+//! 5. In a directory of messages, such as voicemail, a file that is newer than the backup's stays in place.
 //! 6. A restore that is interrupted and repeated has the same result.
 
 pub mod aside;
@@ -23,8 +24,8 @@ pub use plan::{Action, Plan};
 pub(crate) use selection::Extent;
 pub use selection::Selection;
 
-/// Returns true for a path, relative to the mount, that a backup leaves out and a restore leaves alone. restic opens files
-/// by their whole paths, which the kernel limits to 4,095 bytes.
+/// Returns true if a path, relative to the mount, is so long that a backup leaves it out and a restore leaves it alone.
+/// restic opens files by their whole paths, which the kernel limits to 4,095 bytes.
 pub(crate) fn is_too_long(path: &std::path::Path) -> bool {
     path.as_os_str().len() > 3800 || path.iter().count() > 256
 }

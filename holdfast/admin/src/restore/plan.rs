@@ -12,32 +12,40 @@ use crate::{escape, words};
 const SUBTREES_SHOWN: usize = 8;
 const DIRECTORIES_SHOWN: usize = 20;
 
-/// `Replace` and `Delete` set the present file aside.
+/// What a restore does with one file. No file is destroyed: to *set aside* is to move it into a private directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Action {
+    /// Writes a file that only the backup has.
     Add,
+    /// Sets the mount's file aside, and writes the backup's.
     Replace,
+    /// Sets aside a file that the backup lacks.
     Delete,
+    /// Leaves a newer file in place.
     Keep,
+    /// Gives a differing recording another name in its directory, and writes the backup's.
     Rename,
 }
 
-/// All paths are relative to the mount.
+/// The result of comparing the mount with a backup. All paths are relative to the mount.
 #[derive(Default)]
 pub struct Plan {
-    /// Directories have no steps, because the copy creates and removes them.
+    /// The action for each file that needs one. Directories have no steps, because the copy creates and removes them.
     pub steps: Vec<(Action, PathBuf)>,
-    /// What is not selected, and the directories that are not in the backup but stay for something in them.
+    /// The paths that the copy must leave alone: those that are not selected, and the directories that the backup lacks
+    /// but in which something stays.
     pub(super) untouched: HashSet<PathBuf>,
-    /// The empty directories that go, or belong to a database. They are created among the files that are set aside.
+    /// The empty directories that are removed or belong to a database. They are created again among the files that are
+    /// set aside.
     pub(super) empty: Vec<PathBuf>,
-    /// The directories that only lead to a selected path.
+    /// The directories that only lead to a selected path. They keep their attributes.
     pub(super) passed: HashSet<PathBuf>,
     /// The number of files that are newer than the backup, by their directory or database and by whether they stay.
     pub(super) newer: BTreeMap<(PathBuf, bool), u64>,
     pub(super) bytes_written: u64,
 }
 
+/// Appends at most `most` lines, and then one that counts the others.
 fn push_some(lines: &mut Vec<String>, all: impl ExactSizeIterator<Item = String>, most: usize) {
     let left_out = all.len().saturating_sub(most);
     lines.extend(all.take(most));
@@ -47,12 +55,13 @@ fn push_some(lines: &mut Vec<String>, all: impl ExactSizeIterator<Item = String>
 }
 
 impl Plan {
-    /// Nothing is freed, because everything that goes is set aside.
+    /// Returns the space that the restore needs. It frees none, because everything that it removes is set aside.
     pub fn bytes_needed(&self) -> u64 {
         self.bytes_written
     }
 
-    /// Returns true if it writes logs or recordings, which a nearly full mount refuses before other files.
+    /// Returns true if the restore writes logs or recordings. A nearly full mount refuses those before other files,
+    /// once its free space is below their *floor*.
     pub fn writes_above_floor(&self, classes: &Classes) -> bool {
         let configured = classes.configured.iter().map(|it| (&it.path, &it.class));
         let all = configured.chain(classes.given.iter().map(|it| (&it.path, &it.class)));

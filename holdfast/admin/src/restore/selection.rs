@@ -1,4 +1,5 @@
-//! The paths that `--only` and `--except` select.
+//! The paths that `--only` and `--except` select for a restore. Naming an SQLite database also selects its *side
+//! files*, such as its journal.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -10,7 +11,7 @@ use crate::escape;
 /// SQLite keeps parts of the database `NAME` in the files with these suffixes.
 const SIDE_FILES: [&str; 3] = ["-wal", "-shm", "-journal"];
 
-/// The paths are relative to the mount, and sorted. The default selects everything.
+/// The paths of both options, relative to the mount and sorted. The default selects everything.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Selection {
     pub(crate) only: Vec<String>,
@@ -32,11 +33,13 @@ pub(crate) fn with_side_files(path: &str) -> impl Iterator<Item = String> {
         .map(move |suffix| format!("{path}{suffix}"))
 }
 
+/// Returns true if `path` is the named one, is below it, or is one of its side files.
 fn covers(named: &str, path: &Path) -> bool {
     let suffix = path.to_str().and_then(|path| path.strip_prefix(named));
     path.starts_with(named) || suffix.is_some_and(|suffix| SIDE_FILES.contains(&suffix))
 }
 
+/// Checks a path that the operator has given, and returns it relative to the mount.
 fn relative(mount: &Path, given: &Path) -> Result<String> {
     let resolved = match given.is_absolute() && !given.starts_with(mount) {
         true => holdfast_beneath::resolve(given)?,
@@ -98,6 +101,7 @@ impl Selection {
         self.only.is_empty() || self.only.iter().any(|named| covers(named, path))
     }
 
+    /// Returns how much of the path and of what is below it is selected. `--except` overrides `--only`.
     pub(crate) fn extent(&self, path: &Path) -> Extent {
         let leads_to = |paths: &[String]| paths.iter().any(|named| Path::new(named).starts_with(path));
         match self.is_included(path) {
