@@ -151,8 +151,8 @@ pub fn addresses_of(config: &holdfast_config::Config, node: &str) -> Vec<IpAddr>
         .cluster
         .nodes
         .iter()
-        .filter(|it| it.name == node)
-        .map(|it| it.address);
+        .filter(|member| member.name == node)
+        .map(|member| member.address);
     own.chain(config.vip.iter().flat_map(|vip| vip.addresses()).map(|vip| vip.address))
         .collect()
 }

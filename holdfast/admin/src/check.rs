@@ -24,7 +24,7 @@ use holdfast_storage::store::checkpoint;
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{BLOCK, Ino, LogIndex};
 
-use crate::export::{left_out, lock, redo};
+use crate::export::{files_changed_after, lock, redo};
 use crate::words::{bytes, count};
 use crate::{Observer, escape, paths};
 
@@ -48,62 +48,62 @@ pub struct Checked {
 }
 
 /// Checks the store in `directory`. Unless `quiet` is set, each problem is reported to the observer when it is found.
-pub fn run(folder: &Path, repair: bool, quiet: bool, observer: &dyn Observer) -> anyhow::Result<Checked> {
-    let _held_until_the_end = lock(folder)?;
-    let opened = opened(folder, observer)?;
-    let mut look = Look {
+pub fn run(directory: &Path, repair: bool, quiet: bool, observer: &dyn Observer) -> anyhow::Result<Checked> {
+    let _store_lock = lock(directory)?;
+    let opened = open_store(directory, observer)?;
+    let mut checker = Checker {
         opened: &opened,
-        folder,
+        directory,
         repair,
         quiet,
         observer,
         at: LogIndex::ZERO,
-        unsettled: HashSet::new(),
+        uncertain_files: HashSet::new(),
         found: Vec::new(),
-        wrong: 0,
-        mended: 0,
+        problems: 0,
+        repaired: 0,
         keys: 0,
         keys_total: opened.store.meta.count()?,
         bytes: 0,
     };
-    look.all()?;
+    checker.check_all()?;
     observer.clear_progress();
     Ok(Checked {
-        at: look.at,
-        keys: look.keys,
-        bytes: look.bytes,
-        problems: look.wrong,
-        repaired: look.mended,
-        found: look.found,
+        at: checker.at,
+        keys: checker.keys,
+        bytes: checker.bytes,
+        problems: checker.problems,
+        repaired: checker.repaired,
+        found: checker.found,
     })
 }
 
-fn opened(folder: &Path, observer: &dyn Observer) -> anyhow::Result<Store> {
-    let disk =
-        RealDisk::open(folder).with_context(|| format!("opening the store directory {}", escape::path(folder)))?;
-    if !folder.join("meta").is_dir() {
+fn open_store(directory: &Path, observer: &dyn Observer) -> anyhow::Result<Store> {
+    let disk = RealDisk::open(directory)
+        .with_context(|| format!("opening the store directory {}", escape::path(directory)))?;
+    if !directory.join("meta").is_dir() {
         bail!(
             "{} is not a complete store: the directory `meta` is missing",
-            escape::path(folder)
+            escape::path(directory)
         );
     }
     let Some(identity) = Identity::read(&disk)? else {
         bail!(
             "there is no store in {}; pass the directory that `store.path` names in the configuration",
-            escape::path(folder)
+            escape::path(directory)
         );
     };
     observer.note(&format!(
         "store of node {} of the cluster with id {}",
         identity.node, identity.cluster
     ));
-    let meta = Rocks::open(&folder.join("meta"))?;
+    let meta = Rocks::open(&directory.join("meta"))?;
     Ok(open::open_to_read(disk, meta, identity)?)
 }
 
-struct Look<'a> {
+struct Checker<'a> {
     opened: &'a Store,
-    folder: &'a Path,
+    directory: &'a Path,
     repair: bool,
     /// True if the caller prints one report at the end, so problems are not reported when they are found.
     quiet: bool,
@@ -111,20 +111,20 @@ struct Look<'a> {
     at: LogIndex,
     /// The files that log entries after `at` change. Those entries are not known to be committed but may have been
     /// applied, so the right content of these files is unknown.
-    unsettled: HashSet<Ino>,
+    uncertain_files: HashSet<Ino>,
     found: Vec<String>,
     /// The number of problems, including the repaired ones.
-    wrong: u64,
-    mended: u64,
+    problems: u64,
+    repaired: u64,
     keys: u64,
     keys_total: u64,
     bytes: u64,
 }
 
-impl Report for Look<'_> {
+impl Report for Checker<'_> {
     fn wrong(&mut self, what: String) {
-        self.wrong += 1;
-        if self.wrong > SHOWN {
+        self.problems += 1;
+        if self.problems > SHOWN {
             return;
         }
         if !self.quiet {
@@ -136,13 +136,13 @@ impl Report for Look<'_> {
     fn keys(&mut self, count: u64) {
         self.keys += count;
         if self.keys.is_multiple_of(4096) {
-            self.show("metadata");
+            self.show_progress("metadata");
         }
     }
 }
 
-impl Look<'_> {
-    fn show(&self, what: &str) {
+impl Checker<'_> {
+    fn show_progress(&self, what: &str) {
         let total = self.keys_total.max(self.keys);
         self.observer.progress(
             0,
@@ -155,7 +155,7 @@ impl Look<'_> {
         );
     }
 
-    fn all(&mut self) -> anyhow::Result<()> {
+    fn check_all(&mut self) -> anyhow::Result<()> {
         let Opened {
             log, recovered, clean, ..
         } = self.opened;
@@ -184,30 +184,30 @@ impl Look<'_> {
         // Bring the store to a known log index. A resynced store is consistent only from the entry at which its resync
         // ended.
         self.at = redo(self.opened, Err)?;
-        let whole = self.opened.identity.joined;
-        if self.at < whole {
+        let consistent_from = self.opened.identity.joined;
+        if self.at < consistent_from {
             bail!(
-                "this store was resynced and is consistent only from log entry {whole}, but its log is committed \
+                "this store was resynced and is consistent only from log entry {consistent_from}, but its log is committed \
                  only up to {}; start the daemon and let it catch up first",
                 self.at
             );
         }
-        self.unsettled = left_out(self.opened, self.at)?;
+        self.uncertain_files = files_changed_after(self.opened, self.at)?;
         if self.at < recovered.last {
             self.observer.note(&format!(
                 "checking as of log entry {}; later entries may be uncommitted, so the data of {} that they change \
                  is not verified",
                 self.at,
-                count(self.unsettled.len() as u64, "file")
+                count(self.uncertain_files.len() as u64, "file")
             ));
         }
 
         // The stray files come last, because whether they may be moved depends on the other results.
         let meta = &self.opened.store.meta;
         verify::metadata(meta, self).context("reading the metadata")?;
-        self.digest()?;
-        self.blocks()?;
-        self.strays()?;
+        self.check_digest()?;
+        self.check_blocks()?;
+        self.check_stray_files()?;
         if self.repair {
             checkpoint::run(&self.opened.store)?;
             meta.flush()?;
@@ -216,7 +216,7 @@ impl Look<'_> {
     }
 
     /// Compares the metadata with its digest. A mismatch means that something other than a log entry has changed it.
-    fn digest(&mut self) -> Result<(), StoreError> {
+    fn check_digest(&mut self) -> Result<(), StoreError> {
         let Some(mismatch) = digest::verify(&self.opened.store.meta)? else {
             return Ok(());
         };
@@ -240,7 +240,7 @@ impl Look<'_> {
     }
 
     /// Reads all data and verifies its checksums.
-    fn blocks(&mut self) -> Result<(), StoreError> {
+    fn check_blocks(&mut self) -> Result<(), StoreError> {
         let mut from = Some(bytes::Bytes::new());
         self.keys = 0;
         while let Some(at) = from {
@@ -248,9 +248,9 @@ impl Look<'_> {
             let step = scrub::step(&self.opened.store, &at)?;
             self.keys += step.keys;
             self.bytes += step.bytes;
-            self.show("data");
+            self.show_progress("data");
             for (ino, number) in step.suspects.into_iter().chain(step.damaged) {
-                if !self.unsettled.contains(&ino) {
+                if !self.uncertain_files.contains(&ino) {
                     let path = paths::path(&self.opened.store, ino)
                         .map_or_else(|_| String::new(), |path| format!(" (/{path})"));
                     self.wrong(format!(
@@ -266,45 +266,47 @@ impl Look<'_> {
 
     /// Looks for data files that belong to no inode. Such a file normally only wastes space. If the store has other
     /// problems, though, its inode may be what was lost, so a repair then leaves it in place.
-    fn strays(&mut self) -> anyhow::Result<()> {
-        let is_sound = self.wrong == 0;
-        let folders = fs::read_dir(self.folder.join("data")).context("listing the data files")?;
-        for folder in folders {
-            let folder = folder.context("listing the data files")?.path();
-            if !folder.is_dir() {
-                self.wrong(format!("{} does not belong in the store", escape::path(&folder)));
+    fn check_stray_files(&mut self) -> anyhow::Result<()> {
+        let is_intact = self.problems == 0;
+        let subdirectories = fs::read_dir(self.directory.join("data")).context("listing the data files")?;
+        for subdirectory in subdirectories {
+            let subdirectory = subdirectory.context("listing the data files")?.path();
+            if !subdirectory.is_dir() {
+                self.wrong(format!("{} does not belong in the store", escape::path(&subdirectory)));
                 continue;
             }
-            for file in fs::read_dir(&folder).with_context(|| format!("listing {}", escape::path(&folder)))? {
+            for file in
+                fs::read_dir(&subdirectory).with_context(|| format!("listing {}", escape::path(&subdirectory)))?
+            {
                 let file = file
-                    .with_context(|| format!("listing {}", escape::path(&folder)))?
+                    .with_context(|| format!("listing {}", escape::path(&subdirectory)))?
                     .path();
-                self.stray(&file, is_sound)?;
+                self.check_data_file(&file, is_intact)?;
             }
         }
         Ok(())
     }
 
     #[expect(clippy::disallowed_methods, reason = "it is in root's store")]
-    fn stray(&mut self, file: &PathBuf, is_sound: bool) -> anyhow::Result<()> {
+    fn check_data_file(&mut self, file: &PathBuf, is_intact: bool) -> anyhow::Result<()> {
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let ino = u64::from_str_radix(name, 16).ok().map(Ino).filter(|_| name.len() == 16);
         let Some(ino) = ino else {
             self.wrong(format!("{} does not belong in the store", escape::path(file)));
             return Ok(());
         };
-        if self.unsettled.contains(&ino) || self.opened.store.meta.get(&key::inode(ino))?.is_some() {
+        if self.uncertain_files.contains(&ino) || self.opened.store.meta.get(&key::inode(ino))?.is_some() {
             return Ok(());
         }
         self.wrong(format!(
             "{} belongs to inode {ino}, which does not exist",
             escape::path(file)
         ));
-        if self.repair && is_sound {
-            let aside = self.folder.join(ASIDE);
+        if self.repair && is_intact {
+            let aside = self.directory.join(ASIDE);
             fs::create_dir_all(&aside).with_context(|| format!("creating {}", escape::path(&aside)))?;
             fs::rename(file, aside.join(name)).with_context(|| format!("moving {}", escape::path(file)))?;
-            self.mended += 1;
+            self.repaired += 1;
             self.note(&format!(
                 "repaired: moved to {}; delete it if no data is missing",
                 escape::path(&aside)

@@ -123,7 +123,7 @@ impl Daemon {
     ) -> Result<T> {
         match tokio::time::timeout(limit, call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(self.failed(&status)),
+            Ok(Err(status)) => Err(self.convert_status(&status)),
             Err(_) => Err(Error::Silent {
                 socket: self.socket.clone(),
                 after: limit,
@@ -139,7 +139,7 @@ impl Daemon {
             Ok(Ok(None)) => Err(Error::CutShort {
                 socket: self.socket.clone(),
             }),
-            Ok(Err(status)) => Err(self.failed(&status)),
+            Ok(Err(status)) => Err(self.convert_status(&status)),
             Err(_) => Err(Error::Silent {
                 socket: self.socket.clone(),
                 after: limit,
@@ -147,7 +147,7 @@ impl Daemon {
         }
     }
 
-    fn failed(&self, status: &tonic::Status) -> Error {
+    fn convert_status(&self, status: &tonic::Status) -> Error {
         let socket = self.socket.clone();
         match (status.code(), status.message()) {
             // A status with a source comes from the transport, and means that the daemon went away during the call.

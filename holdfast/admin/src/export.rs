@@ -40,21 +40,21 @@ const BATCH_BYTES: usize = 4 << 20;
 /// corresponds to.
 pub fn run(config: &holdfast_config::Config, out: &Path, observer: &dyn Observer) -> anyhow::Result<(Done, LogIndex)> {
     let store = &config.store.path;
-    let _held_until_the_end = lock(store)?;
+    let _store_lock = lock(store)?;
     let node = &config.cluster.nodes[config.this].name;
     let found = open_store(store, &config.cluster.id, node, observer)?;
-    let (root, target) = make_empty(out)?;
+    let (root, target) = create_output(out)?;
     let Content {
         store: content,
         at,
         last,
-        unsettled,
+        uncertain_files,
         problems,
         is_mixture,
     } = match found {
-        Found::Whole(opened) => settle(&opened, observer),
+        Found::Opened(opened) => replay_log(&opened, observer),
         Found::Kept(kept) => Content::kept(*kept, observer),
-        Found::AsItLies(content, at) => Content::as_it_lies(content, at),
+        Found::WithoutLog(content, at) => Content::without_log(content, at),
     };
     let (from, to) = (escape::path(store), escape::path(out));
     observer.note(&if is_mixture {
@@ -73,7 +73,7 @@ pub fn run(config: &holdfast_config::Config, out: &Path, observer: &dyn Observer
             at.next()
         ));
     }
-    let mut done = Tree::new(&content, &root, unsettled, observer).export()?;
+    let mut done = Tree::new(&content, &root, uncertain_files, observer).export()?;
     rustix::fs::syncfs(&target).with_context(|| format!("syncing {}", escape::path(out)))?;
     done.problems += problems;
     done.is_mixture = is_mixture;
@@ -104,11 +104,11 @@ pub fn lock(store: &Path) -> anyhow::Result<Option<StoreLock>> {
 /// How far a store could be opened.
 enum Found {
     /// The store was opened normally, with its log.
-    Whole(Box<Opened<RealDisk, Rocks>>),
+    Opened(Box<Opened<RealDisk, Rocks>>),
     /// The store's resync is unfinished, and this is the state that it has kept from before.
     Kept(Box<KeptStore>),
     /// The store was opened without its log. The index is that of the last entry in its metadata.
-    AsItLies(Arc<RealStore>, LogIndex),
+    WithoutLog(Arc<RealStore>, LogIndex),
 }
 
 /// The state that is exported.
@@ -119,7 +119,7 @@ struct Content {
     /// The last index in the log.
     last: LogIndex,
     /// The files that the entries after `at` change. See `files_changed_after`.
-    unsettled: HashSet<Ino>,
+    uncertain_files: HashSet<Ino>,
     problems: u64,
     /// True if the files may be from different times, so that they correspond to no log index.
     is_mixture: bool,
@@ -136,18 +136,18 @@ impl Content {
             store: kept.into_view(),
             at: last,
             last,
-            unsettled: HashSet::new(),
+            uncertain_files: HashSet::new(),
             problems: 0,
             is_mixture: false,
         }
     }
 
-    fn as_it_lies(store: Arc<RealStore>, at: LogIndex) -> Self {
+    fn without_log(store: Arc<RealStore>, at: LogIndex) -> Self {
         Self {
             store,
             at,
             last: at,
-            unsettled: HashSet::new(),
+            uncertain_files: HashSet::new(),
             problems: 1,
             is_mixture: true,
         }
@@ -172,7 +172,7 @@ fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) 
     if let Ok(opened) = open()?
         && known_committed(&opened).map_or(true, |known| known >= identity.joined)
     {
-        return Ok(Found::Whole(Box::new(opened)));
+        return Ok(Found::Opened(Box::new(opened)));
     }
     match kept::open(store, disk.clone(), identity.clone()) {
         Ok(Some(kept)) => return Ok(Found::Kept(Box::new(kept))),
@@ -181,7 +181,7 @@ fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) 
     }
     // There is no kept state, so even an inconsistent store has to be used. As a last resort, ignore the log.
     let why = match open()? {
-        Ok(opened) => return Ok(Found::Whole(Box::new(opened))),
+        Ok(opened) => return Ok(Found::Opened(Box::new(opened))),
         Err(why) => why,
     };
     observer.note(&format!(
@@ -190,11 +190,11 @@ fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) 
         chain(&why)
     ));
     let (content, at) = open::as_it_lies(disk, meta()?)?;
-    Ok(Found::AsItLies(content, at))
+    Ok(Found::WithoutLog(content, at))
 }
 
 /// Applies the committed log entries. A failure is reported and counted, and the export goes on with what there is.
-fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content {
+fn replay_log(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content {
     let mut problems = 0;
     let without_hashes = |error: StoreError| {
         observer.note(&format!(
@@ -214,7 +214,7 @@ fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content 
         ));
         at
     });
-    let unsettled = left_out(opened, at).unwrap_or_else(|error| {
+    let uncertain_files = files_changed_after(opened, at).unwrap_or_else(|error| {
         problems += 1;
         observer.note(&format!(
             "cannot determine which files the omitted entries change: {error:#}"
@@ -222,12 +222,12 @@ fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content 
         HashSet::new()
     });
     // A resynced store is consistent only from the entry at which its resync ended.
-    let whole = opened.identity.joined;
-    let is_mixture = has_ended_early || at < whole;
-    if at < whole {
+    let consistent_from = opened.identity.joined;
+    let is_mixture = has_ended_early || at < consistent_from;
+    if at < consistent_from {
         problems += 1;
         observer.note(&format!(
-            "this store was resynced and is consistent only from log entry {whole}, but its log is committed only up \
+            "this store was resynced and is consistent only from log entry {consistent_from}, but its log is committed only up \
              to {at}. Prefer another node's store"
         ));
     }
@@ -235,7 +235,7 @@ fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content 
         store: opened.store.clone(),
         at,
         last: opened.recovered.last,
-        unsettled,
+        uncertain_files,
         problems,
         is_mixture,
     }
@@ -280,7 +280,7 @@ pub(crate) fn redo(
 
 /// Returns the files that the log entries after `at` change. Those entries may have been applied before a crash, so a
 /// block of these files that does not match its checksum may hold their data.
-pub(crate) fn left_out(opened: &Opened<RealDisk, Rocks>, at: LogIndex) -> anyhow::Result<HashSet<Ino>> {
+pub(crate) fn files_changed_after(opened: &Opened<RealDisk, Rocks>, at: LogIndex) -> anyhow::Result<HashSet<Ino>> {
     let mut files = HashSet::new();
     let mut next = at.next();
     while next <= opened.recovered.last {
@@ -309,7 +309,7 @@ pub(crate) fn left_out(opened: &Opened<RealDisk, Rocks>, at: LogIndex) -> anyhow
 ///
 /// Also returns an open descriptor for the final `syncfs`, which reports only the write errors since the descriptor was
 /// opened.
-fn make_empty(out: &Path) -> anyhow::Result<(RootedPath, File)> {
+fn create_output(out: &Path) -> anyhow::Result<(RootedPath, File)> {
     let create = |path: RootedPath| path.create_directories(&mut |_| Ok(())).and_then(|()| path.to_root());
     let root = RootedPath::anywhere(out).and_then(create);
     let root = root.with_context(|| format!("creating {}", escape::path(out)))?;

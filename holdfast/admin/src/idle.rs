@@ -79,7 +79,7 @@ async fn poll(
     shown: &mut String,
     say: Show<'_>,
 ) -> Result<()> {
-    let (mut first, mut announced, mut revision) = (None, None, None);
+    let (mut first_active, mut announced, mut revision) = (None, None, None);
     loop {
         let status = daemon.cluster().await?;
         let cluster = Cluster::of(&status);
@@ -91,9 +91,9 @@ async fn poll(
                     "there is no node {to:?}; `holdfast status` lists the nodes"
                 )));
             }
-            (Some(active), Interrupts::ActiveFor(to)) if active == to && first.is_none() => return Ok(()),
+            (Some(active), Interrupts::ActiveFor(to)) if active == to && first_active.is_none() => return Ok(()),
             (Some(active), Interrupts::Node(node)) if active != node => return Ok(()),
-            (Some(active), _) if first.get_or_insert_with(|| active.to_owned()) != active => {
+            (Some(active), _) if first_active.get_or_insert_with(|| active.to_owned()) != active => {
                 return Err(cancelled(format!("{active} has taken over meanwhile")));
             }
             _ => {}

@@ -34,7 +34,7 @@ const PING_EVERY: Duration = Duration::from_secs(1);
 const PING_WITHIN: Duration = Duration::from_secs(10);
 
 /// Turns on pings, so that a connection ends when its node dies.
-fn watch(endpoint: Endpoint) -> Endpoint {
+fn with_keep_alive(endpoint: Endpoint) -> Endpoint {
     identify(endpoint)
         .http2_keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(PING_WITHIN)
@@ -194,8 +194,10 @@ impl Nodes<'_> {
         let config = self.0;
         let answer = async {
             let channel = match node == config.this {
-                true => Daemon::connect_with(config.socket.clone(), watch).await?.channel(),
-                false => route(config, &config.cluster.nodes[node])?.connect_lazy(watch),
+                true => Daemon::connect_with(config.socket.clone(), with_keep_alive)
+                    .await?
+                    .channel(),
+                false => route(config, &config.cluster.nodes[node])?.connect_lazy(with_keep_alive),
             };
             let answer = timeout(limit, request(channel)).await.context("it does not answer")?;
             answer.map_err(|status| match status.code() {

@@ -208,8 +208,9 @@ pub(crate) fn kept_down(agent: &AgentReport) -> Option<&str> {
         .iter()
         .filter(|unit| !unit.non_critical && matches!(unit.state(), UnitState::Stopped | UnitState::Unhealthy));
     down.find_map(|unit| {
-        let is_cause =
-            |it: &&Notice| it.subject == unit.name && (it.id == Kind::UnitStopped || it.id == Kind::UpgradeUnfinished);
+        let is_cause = |notice: &&Notice| {
+            notice.subject == unit.name && (notice.id == Kind::UnitStopped || notice.id == Kind::UpgradeUnfinished)
+        };
         Some(agent.notices.iter().find(is_cause)?.what.as_str())
     })
 }
@@ -262,8 +263,11 @@ pub(crate) fn service(cluster: &Cluster<'_>) -> State {
             "the PBX runs on {name}, but has not answered a standby's probe yet"
         ))
     } else if is_healthy(agent) {
-        let seen = witness(cluster, agent).map(|peer| format!(" It answers {peer} at the VIP."));
-        State::Good(format!("The PBX is healthy on {name}.{}", seen.unwrap_or_default()))
+        let confirmation = witness(cluster, agent).map(|peer| format!(" It answers {peer} at the VIP."));
+        State::Good(format!(
+            "The PBX is healthy on {name}.{}",
+            confirmation.unwrap_or_default()
+        ))
     } else if agent.units.iter().any(|unit| unit.state().is_starting_or_stopping()) {
         State::Starting(format!("the PBX is starting on {name}: {units}"))
     } else {
@@ -275,15 +279,18 @@ pub(crate) fn service(cluster: &Cluster<'_>) -> State {
 /// node's current term and current run of passes, so that an old result does not count.
 fn witness<'a>(cluster: &Cluster<'a>, active: &AgentReport) -> Option<&'a str> {
     let own = active.reach.as_ref()?;
-    let sees = |node: &&holdfast_status::view::Node<'a>| {
+    let confirms = |node: &&holdfast_status::view::Node<'a>| {
         let reach = node.agent().and_then(|agent| agent.reach.as_ref());
-        let reach = reach.filter(|it| node.reachable && !it.active && it.term == own.term);
-        reach.into_iter().flat_map(|it| &it.checks).any(|check| {
-            let is_current = own.checks.iter().any(|it| it.name == check.name && it.run == check.run);
+        let reach = reach.filter(|reach| node.reachable && !reach.active && reach.term == own.term);
+        reach.into_iter().flat_map(|reach| &reach.checks).any(|check| {
+            let is_current = own
+                .checks
+                .iter()
+                .any(|own_check| own_check.name == check.name && own_check.run == check.run);
             check.run != 0 && is_current && matches!(check.state(), Reach::Passing | Reach::Steady)
         })
     };
-    cluster.nodes.iter().find(sees).map(|node| node.name)
+    cluster.nodes.iter().find(confirms).map(|node| node.name)
 }
 
 /// Returns the state of the first node that is not ready.

@@ -51,8 +51,9 @@ pub async fn surveyed_status(daemon: &Daemon) -> Result<ClusterStatus> {
             // A check is stale if it began before the first status, by that node's clock. 0 means that its time is
             // unknown.
             let earlier = 1..*asked_unix_ms.get_or_insert(node.status.unix_ms);
-            (node.agent())
-                .is_some_and(|it| !it.units.is_empty() && is_healthy(it) && earlier.contains(&it.surveyed_unix_ms))
+            (node.agent()).is_some_and(|agent| {
+                !agent.units.is_empty() && is_healthy(agent) && earlier.contains(&agent.surveyed_unix_ms)
+            })
         });
         if !is_stale || began.elapsed() >= SURVEYED_WITHIN {
             return Ok(status);
@@ -80,9 +81,9 @@ pub async fn settled_status(config: &Config) -> anyhow::Result<ClusterStatus> {
 /// Returns why a healthy unit would not start again after a stop.
 pub fn obstacle_to_start_of(cluster: &Cluster<'_>, unit: &str) -> Option<String> {
     let (node, agent) = (cluster.active()?.name, agent(cluster)?);
-    (agent.units.iter()).find(|it| it.name == unit && it.state() == UnitState::Healthy)?;
+    (agent.units.iter()).find(|status| status.name == unit && status.state() == UnitState::Healthy)?;
     let prevents_start =
-        |notice: &&Notice| notice.subject == unit && PREVENTS_START.iter().any(|it| notice.id == it.kind());
+        |notice: &&Notice| notice.subject == unit && PREVENTS_START.iter().any(|finding| notice.id == finding.kind());
     let why = &agent.notices.iter().find(prevents_start)?.what;
     Some(format!(
         "unit {unit} could not start again on {node}: {why}; see `holdfast status`"
@@ -91,10 +92,13 @@ pub fn obstacle_to_start_of(cluster: &Cluster<'_>, unit: &str) -> Option<String>
 
 /// Returns why a working PBX would not start again after a stop.
 pub fn obstacle_to_start(cluster: &Cluster<'_>) -> Option<String> {
-    let (node, agent) = (cluster.active()?.name, agent(cluster).filter(|it| is_healthy(it))?);
+    let (node, agent) = (
+        cluster.active()?.name,
+        agent(cluster).filter(|agent| is_healthy(agent))?,
+    );
     let findings = Findings::from_bits(agent.findings?);
-    let finding = PREVENTS_START.into_iter().find(|it| findings.contains(*it))?;
-    let why = match agent.notices.iter().find(|it| it.id == finding.kind()) {
+    let finding = PREVENTS_START.into_iter().find(|finding| findings.contains(*finding))?;
+    let why = match agent.notices.iter().find(|notice| notice.id == finding.kind()) {
         Some(notice) => &notice.what,
         None => finding.clause(),
     };
@@ -107,13 +111,13 @@ pub fn obstacle_to_start(cluster: &Cluster<'_>) -> Option<String> {
 ///
 /// Unlike `service`, this does not give up when the PBX fails on one node, because it may yet serve on another.
 pub(crate) fn serves(cluster: &Cluster<'_>) -> State {
-    let is_upgrading = |agent: &AgentReport, it: &Notice| {
-        it.id == Kind::UpgradeUnfinished
-            && (agent.units.iter()).any(|unit| unit.name == it.subject && !unit.non_critical)
+    let is_upgrading = |agent: &AgentReport, notice: &Notice| {
+        notice.id == Kind::UpgradeUnfinished
+            && (agent.units.iter()).any(|unit| unit.name == notice.subject && !unit.non_critical)
     };
     let upgrade = agent(cluster)
         .filter(|agent| !is_healthy(agent) && cluster.in_force(Key::Stop).is_none())
-        .and_then(|agent| agent.notices.iter().find(|it| is_upgrading(agent, it)));
+        .and_then(|agent| agent.notices.iter().find(|notice| is_upgrading(agent, notice)));
     match (upgrade, service(cluster)) {
         (Some(notice), _) => State::Stalled(format!("the PBX does not start: {}", notice.what)),
         (None, State::Failed(why)) => State::Stalled(why),
@@ -146,7 +150,7 @@ fn is_stopped(agent: &AgentReport) -> bool {
 async fn wait(socket: &Path, show: Show<'_>, done: &str, judge: impl Fn(&Cluster<'_>) -> State) -> Result<()> {
     let mut has_units = true;
     let waited = Waiter::for_start(Step::PATIENCE).run(socket, show, |cluster| {
-        has_units = cluster.status.needs_agent && agent(cluster).is_none_or(|it| !it.units.is_empty());
+        has_units = cluster.status.needs_agent && agent(cluster).is_none_or(|agent| !agent.units.is_empty());
         if has_units { judge(cluster) } else { State::MET }
     });
     match waited.await {

@@ -35,8 +35,11 @@ pub(crate) fn run(config: &Config, unit: &Unit, future_files: &[SharedFile]) -> 
     let in_copy = |word: &String| {
         let file = future_files
             .iter()
-            .find(|it| Path::new(defaults::CONFIG_FILE).with_file_name(&it.path) == Path::new(word));
-        file.map_or_else(|| word.clone(), |it| copy.path().join(&it.path).display().to_string())
+            .find(|file| Path::new(defaults::CONFIG_FILE).with_file_name(&file.path) == Path::new(word));
+        file.map_or_else(
+            || word.clone(),
+            |file| copy.path().join(&file.path).display().to_string(),
+        )
     };
     let mut program = Program::from_words(
         &Vec::from_iter(unit.check_command.iter().map(in_copy)),
@@ -49,7 +52,7 @@ pub(crate) fn run(config: &Config, unit: &Unit, future_files: &[SharedFile]) -> 
         .output()?;
     Ok(output
         .lines()
-        .filter(|it| !it.trim().is_empty())
+        .filter(|line| !line.trim().is_empty())
         .map(escape::printable)
         .collect())
 }

@@ -55,14 +55,14 @@ pub(super) fn fingerprint(path: &RootedPath) -> Result<u128> {
 }
 
 /// Returns a path's contribution to `Checksums::contents`.
-fn content(path: &RootedPath) -> Result<u128> {
+fn content_digest(path: &RootedPath) -> Result<u128> {
     Ok(digest(
         format!("{:?}", (path.relative(), fingerprint(path)?)).as_bytes(),
     ))
 }
 
 /// Returns a path's contribution to `Checksums::stamps`.
-fn stamp(path: &RootedPath) -> Result<u128> {
+fn stamp_digest(path: &RootedPath) -> Result<u128> {
     let found = path.metadata()?;
     Ok(digest(
         format!(
@@ -80,7 +80,7 @@ fn stamp(path: &RootedPath) -> Result<u128> {
 }
 
 /// Returns the XOR of the digests of the top directory and of everything below it.
-fn sum(files: &RootedPath, each: fn(&RootedPath) -> Result<u128>) -> Result<u128> {
+fn xor_of_digests(files: &RootedPath, each: fn(&RootedPath) -> Result<u128>) -> Result<u128> {
     let mut sum = each(files)?;
     walk(files, |path, _| each(path).map(|digest| sum ^= digest).map(|()| true))?;
     Ok(sum)
@@ -99,7 +99,7 @@ fn read(files: &RootedPath) -> Result<Checksums> {
 fn write(files: &RootedPath, contents: u128) -> Result<()> {
     let checksums = Checksums {
         contents,
-        stamps: sum(files, stamp)?,
+        stamps: xor_of_digests(files, stamp_digest)?,
     };
     let mut file = location(files)?.open_file(OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC)?;
     file.write_all(&serde_json::to_vec(&checksums)?)?;
@@ -108,18 +108,19 @@ fn write(files: &RootedPath, contents: u128) -> Result<()> {
 
 /// Records the checksums of the files that restic has just verified.
 pub(super) fn record(files: &RootedPath) -> Result<()> {
-    write(files, sum(files, content)?)
+    write(files, xor_of_digests(files, content_digest)?)
 }
 
 /// Returns true if the download matches both checksums. This reads every byte.
 pub(crate) fn is_intact(files: &RootedPath) -> bool {
-    is_unchanged(files) && read(files).is_ok_and(|it| sum(files, content).ok() == Some(it.contents))
+    is_unchanged(files)
+        && read(files).is_ok_and(|checksums| xor_of_digests(files, content_digest).ok() == Some(checksums.contents))
 }
 
 /// Returns true if no program has changed the download. This reads no content, so it is enough only for files that this
 /// process has verified.
 pub(crate) fn is_unchanged(files: &RootedPath) -> bool {
-    read(files).is_ok_and(|it| sum(files, stamp).ok() == Some(it.stamps))
+    read(files).is_ok_and(|checksums| xor_of_digests(files, stamp_digest).ok() == Some(checksums.stamps))
 }
 
 pub(crate) fn ensure_unchanged(files: &RootedPath) -> Result<()> {
@@ -139,7 +140,7 @@ pub(super) fn remove(files: &RootedPath, paths: &[PathBuf]) -> Result<()> {
     ensure_unchanged(files)?;
     let mut contents = read(files)?.contents;
     for path in paths.iter().map(|path| files.join(path)) {
-        contents ^= content(&path)?;
+        contents ^= content_digest(&path)?;
         path.remove_file()?;
     }
     write(files, contents)

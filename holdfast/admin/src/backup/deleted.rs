@@ -74,7 +74,7 @@ pub(super) fn write_lists(directory: &RootedPath, snapshot: &Path, config: &Conf
     };
     let records = write_list(directory, RECORDS, |list| {
         // A backup usually runs on a standby, and only the active node reads the records.
-        let request = async |to| read_records(to, limit, |it| Ok(writeln!(list, "{it}")?)).await;
+        let request = async |to| read_records(to, limit, |deletion| Ok(writeln!(list, "{deletion}")?)).await;
         block_on(Nodes(config).ask_active(request))?
     });
     write_list(directory, IDENTITIES, |list| {
@@ -133,7 +133,7 @@ fn fetch_list(repository: &Repository, backup: &Backup, work: &RootedPath, name:
 pub(super) fn newest_then_sparser<T>(all: &[T]) -> impl Iterator<Item = &T> {
     (1_usize..)
         .zip(all.iter().rev())
-        .filter_map(|(number, it)| number.is_power_of_two().then_some(it))
+        .filter_map(|(number, element)| number.is_power_of_two().then_some(element))
 }
 
 /// Calls `each` for the lines of a list in `work`, if that exists.
@@ -214,7 +214,7 @@ impl<'a> Filter<'a> {
 
     /// Marks the files that a record covers for removal. The record's digest is that of an identity or of a path, so
     /// both are tried.
-    fn hear(&mut self, deletion: Deletion) {
+    fn mark_covered(&mut self, deletion: Deletion) {
         for path in self
             .identities
             .get(&deletion.path)
@@ -236,8 +236,8 @@ impl<'a> Filter<'a> {
     pub(crate) fn ask_cluster(&mut self, socket: &Path) -> Result<()> {
         block_on(async {
             let daemon = Daemon::connect(socket.to_owned()).await?;
-            let read = read_records(daemon.channel(), usize::MAX, |it| {
-                self.hear(it);
+            let read = read_records(daemon.channel(), usize::MAX, |deletion| {
+                self.mark_covered(deletion);
                 Ok(())
             });
             daemon
@@ -273,7 +273,9 @@ impl<'a> Filter<'a> {
         for (attempt, newer) in newest_then_sparser(&later).enumerate() {
             let records = fetch_list(repository, newer, self.work, RECORDS).and_then(|()| {
                 read_list(self.work, RECORDS, |line| {
-                    Deletion::parse(line).into_iter().for_each(|it| self.hear(it));
+                    Deletion::parse(line)
+                        .into_iter()
+                        .for_each(|deletion| self.mark_covered(deletion));
                 })
             });
             // Without the list, the settings may still name an archive that has the records.
@@ -297,7 +299,7 @@ impl<'a> Filter<'a> {
     pub(crate) fn ask_archives(&mut self, archives: &[Archive]) -> Result<()> {
         archives
             .iter()
-            .map(|it| self.ask_archive(it))
+            .map(|archive| self.ask_archive(archive))
             .reduce(Result::or)
             .unwrap_or(Ok(()))
     }
@@ -310,11 +312,16 @@ impl<'a> Filter<'a> {
             .as_ref()
             .map_or("the environment".to_owned(), escape::path);
         let archive = Archive {
-            credentials_file: archive.credentials_file.clone().filter(|it| it.exists()),
+            credentials_file: archive.credentials_file.clone().filter(|file| file.exists()),
             ..archive.clone()
         };
         let read = block_on(async {
-            anyhow::Ok(deletions::archived(&*holdfast_recordings::store::open(&archive)?, |it| self.hear(it)).await?)
+            anyhow::Ok(
+                deletions::archived(&*holdfast_recordings::store::open(&archive)?, |deletion| {
+                    self.mark_covered(deletion)
+                })
+                .await?,
+            )
         });
         read.with_context(|| {
             format!(

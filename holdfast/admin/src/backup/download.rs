@@ -48,7 +48,8 @@ impl Survey {
             self.databases.push(name.clone());
         }
         if DATABASE_MARKERS.iter().any(|marker| path.ends_with(marker)) {
-            self.databases.extend(path.parent().map(|it| it.display().to_string()));
+            self.databases
+                .extend(path.parent().map(|parent| parent.display().to_string()));
         }
         if selection.extent(path) == Extent::All {
             self.files += u64::from(!["dir", "socket"].contains(&entry.kind.as_str()));
@@ -80,7 +81,7 @@ impl Survey {
         ensure!(!self.tops.is_empty(), "nothing in the backup is selected");
         self.databases
             .iter()
-            .try_for_each(|it| selection.ensure_whole(Path::new(it)))
+            .try_for_each(|database| selection.ensure_whole(Path::new(database)))
     }
 }
 
@@ -94,7 +95,7 @@ fn pattern(path: &str) -> String {
 pub(super) fn ensure_whole(repository: &Repository, backup: &Backup, mut each: impl FnMut(Entry)) -> Result<()> {
     // A repair gives the backup another tree, but keeps the tag with the id of the tree that the job saved.
     let saved_tree = backup.tags.iter().find_map(|tag| tag.strip_prefix(TREE));
-    if let Some(tree) = saved_tree.filter(|it| backup.original.is_some() && !backup.tree.starts_with(it)) {
+    if let Some(tree) = saved_tree.filter(|tree| backup.original.is_some() && !backup.tree.starts_with(tree)) {
         bail!(
             "restic has repaired or rewritten the backup {0:.8}, so files may be missing or cut short. Use another one, or accept \
              that with `restic tag --remove {TREE}{1} {0:.8}`",

@@ -56,7 +56,7 @@ impl History {
         observer: &dyn Observer,
     ) -> Result<()> {
         let mut history: Self = records.read()?;
-        let present = BTreeSet::from_iter(all.iter().filter_map(|it| it.tagged(NUMBER)));
+        let present = BTreeSet::from_iter(all.iter().filter_map(|backup| backup.tagged(NUMBER)));
         if history.repository == id && !history.needed.is_subset(&present) {
             let mut check: Check = records.read()?;
             let why = "has found that the previous backup, or one that was kept by name, has gone";
@@ -69,11 +69,11 @@ impl History {
         let kept = all
             .iter()
             .rev()
-            .filter(|it| it.kept_as().is_some() && it.file_system() == saved.file_system());
+            .filter(|backup| backup.kept_as().is_some() && backup.file_system() == saved.file_system());
         history.needed = kept
             .take(KEPT_MAX)
             .chain([saved])
-            .filter_map(|it| it.tagged(NUMBER))
+            .filter_map(|backup| backup.tagged(NUMBER))
             .collect();
         records.write(&Self {
             repository: id,
@@ -89,7 +89,9 @@ pub(crate) fn note_setup(repository: &Repository, socket: &Path) -> Result<()> {
     let (records, id) = (Records::of_timer(socket), repository.id()?);
     let mut history: History = records.read()?;
     history.replaced.insert(0, history.repository.clone());
-    history.replaced.retain(|it| *it != id && !it.is_empty());
+    history
+        .replaced
+        .retain(|replaced| *replaced != id && !replaced.is_empty());
     history.is_untried = true;
     history.replaced.dedup();
     history.replaced.truncate(REPLACED_MAX);

@@ -103,7 +103,8 @@ impl Holds {
 
     /// Returns a line for each held recording, after a heading. Without `verbose`, only the first ones have a line.
     pub(crate) fn describe(&self, verbose: bool) -> Vec<String> {
-        let line = |it: &CarriedHold| format!("  {}: {}", escape::escape(&it.path), escape::printable(&it.reason));
+        let line =
+            |hold: &CarriedHold| format!("  {}: {}", escape::escape(&hold.path), escape::printable(&hold.reason));
         let lines = BTreeSet::from_iter(self.0.holds.iter().map(line));
         let (count, most) = (lines.len(), if verbose { usize::MAX } else { SHOWN_MAX });
         let heading = (count > 0).then(|| {
@@ -134,15 +135,15 @@ impl Holds {
             Ok(true)
         })?;
         list.times
-            .retain(|it| modified.contains(&(it.mtime_s, it.mtime_ns.into())));
+            .retain(|time| modified.contains(&(time.mtime_s, time.mtime_ns.into())));
         // The backup may have another content of a held recording, such as the first half of the call. A hold applies
         // to a hash, so that content gets a hold of its own.
         for hold in list.holds.clone() {
             let hash = hash_file(&files.join(OsStr::from_bytes(&hold.path)))
                 .ok()
-                .filter(|it| *it != hold.hash[..]);
-            list.holds.extend(hash.map(|it| CarriedHold {
-                hash: it.as_bytes().into(),
+                .filter(|hash| *hash != hold.hash[..]);
+            list.holds.extend(hash.map(|hash| CarriedHold {
+                hash: hash.as_bytes().into(),
                 ..hold
             }));
         }

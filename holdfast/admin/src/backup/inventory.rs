@@ -68,7 +68,7 @@ impl LeftOut {
             .zip(path)
             .take_while(|(one, other)| one == other && one.to_str().is_some_and(is_plain));
         Self {
-            directory: common.map(|it| it.0).take(NAMES_MAX).collect(),
+            directory: common.map(|(name, _)| name).take(NAMES_MAX).collect(),
             depth: depth.min(path.iter().count()),
         }
     }
@@ -100,7 +100,7 @@ pub(super) struct Inventory {
     /// The symbolic links that are left out, because their targets would be too long.
     links: BTreeSet<PathBuf>,
     /// One of the files whose extended attributes are too large.
-    pub(super) overloaded: Option<PathBuf>,
+    pub(super) file_with_large_attributes: Option<PathBuf>,
     /// The number of files and directories that a whole backup has below its top. Sockets do not count, because restic
     /// ignores them.
     pub(super) entries: u64,
@@ -108,21 +108,21 @@ pub(super) struct Inventory {
 
 impl Inventory {
     pub(super) fn of(snapshot: &RootedPath) -> Result<Self> {
-        let (mut links, mut overloaded) = (BTreeSet::new(), None);
+        let (mut links, mut file_with_large_attributes) = (BTreeSet::new(), None);
         let mut count = |is_left_out: &mut dyn FnMut(&Path) -> bool| {
             let mut entries = 0;
             walk(snapshot, |path, kind| {
-                let counts =
+                let is_saved =
                     path.relative() != Path::new(SET_ASIDE) && !is_left_out(path.relative()) && !kind.is_socket();
-                if counts && kind.is_symlink() {
+                if is_saved && kind.is_symlink() {
                     if links.len() < LINKS_MAX && path.read_link()?.to_string_lossy().len() > TARGET_BYTES_MAX {
                         links.insert(path.relative().to_owned());
                     }
-                } else if counts && overloaded.is_none() && has_large_attributes(path) {
-                    overloaded = Some(path.relative().to_owned());
+                } else if is_saved && file_with_large_attributes.is_none() && has_large_attributes(path) {
+                    file_with_large_attributes = Some(path.relative().to_owned());
                 }
-                entries += u64::from(counts && !links.contains(path.relative()));
-                Ok(counts)
+                entries += u64::from(is_saved && !links.contains(path.relative()));
+                Ok(is_saved)
             })?;
             anyhow::Ok(entries)
         };
@@ -142,7 +142,7 @@ impl Inventory {
         Ok(Self {
             left_out,
             links,
-            overloaded,
+            file_with_large_attributes,
             entries,
         })
     }
@@ -155,7 +155,7 @@ impl Inventory {
         };
         self.left_out
             .iter()
-            .map(|it| it.pattern().into())
+            .map(|left_out| left_out.pattern().into())
             .chain(self.links.iter().map(exactly))
     }
 
@@ -175,7 +175,7 @@ impl Inventory {
         };
         (self.left_out.as_ref().map(LeftOut::describe))
             .or(self.links.first().map(link))
-            .or(self.overloaded.as_ref().map(file))
+            .or(self.file_with_large_attributes.as_ref().map(file))
     }
 }
 

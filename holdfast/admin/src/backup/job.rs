@@ -83,7 +83,7 @@ impl Job<'_> {
         let mut arguments = vec![site.argument().into()];
         arguments.extend(
             inventory
-                .overloaded
+                .file_with_large_attributes
                 .is_some()
                 .then(|| format!("--tag={LARGE_ATTRIBUTES}").into()),
         );
@@ -111,8 +111,9 @@ impl Job<'_> {
 
         // The repository is append-only if it still has the record from before the change of tags, and refuses to
         // remove it.
-        let twin = all.iter().find(|it| Some(&it.id) == saved.original.as_ref());
-        let is_append_only = twin.map_or(Ok(was_append_only), |it| prune::is_refused(repository, &it.id))?;
+        let earlier_record = all.iter().find(|backup| Some(&backup.id) == saved.original.as_ref());
+        let is_append_only =
+            earlier_record.map_or(Ok(was_append_only), |backup| prune::is_refused(repository, &backup.id))?;
         if !was_append_only {
             records.write(&AppendOnly(is_append_only.then_some(id)))?;
         }
@@ -127,12 +128,14 @@ impl Job<'_> {
         }
 
         // Record what the status should report about this backup.
-        let own = all.iter().filter(|it| it.file_system() == saved.file_system());
-        let misdated = own.filter(|it| it.is_in_future(now())).max_by_key(|it| it.time);
+        let own = all.iter().filter(|backup| backup.file_system() == saved.file_system());
+        let misdated = own
+            .filter(|backup| backup.is_in_future(now()))
+            .max_by_key(|backup| backup.time);
         let lacks = inventory.lacks().or(site.lacks.clone());
         records.write(&LastBackup {
-            lacks: lacks.map(|it| words::abridge(&it)),
-            misdated: misdated.map(|it| format!("{:.8} from {:.0}", it.id, it.time)),
+            lacks: lacks.map(|what| words::abridge(&what)),
+            misdated: misdated.map(|backup| format!("{:.8} from {:.0}", backup.id, backup.time)),
         })?;
         Ok(saved)
     }
@@ -163,13 +166,13 @@ impl Job<'_> {
         // Prepare both sets of tags.
         let number = before
             .iter()
-            .filter_map(|it| it.tagged(NUMBER))
+            .filter_map(|backup| backup.tagged(NUMBER))
             .fold(last_number, u64::max)
             .saturating_add(1);
         let file_system = Some(source.file_system_created_ns).filter(|created_ns| *created_ns > 0);
         let origin = Vec::from_iter(
             file_system
-                .map(|it| format!("{FILE_SYSTEM}{it}"))
+                .map(|created_ns| format!("{FILE_SYSTEM}{created_ns}"))
                 .into_iter()
                 .chain([format!("{NUMBER}{number}")]),
         );
@@ -185,12 +188,12 @@ impl Job<'_> {
         let excludes = |option: &OsString| {
             ["-e", "--exclude", "--iexclude"]
                 .iter()
-                .any(|it| option.to_string_lossy().starts_with(it))
+                .any(|prefix| option.to_string_lossy().starts_with(prefix))
         };
         complete.extend(
             entries
                 .filter(|_| !options.iter().any(excludes))
-                .map(|it| format!("{ENTRIES}{it}")),
+                .map(|count| format!("{ENTRIES}{count}")),
         );
         let tags = if entries.is_some() { &complete } else { &incomplete };
 
@@ -214,12 +217,12 @@ impl Job<'_> {
             });
 
         // restic's exit code is not trusted: the new backup must be found in the repository.
-        let before = HashSet::<_>::from_iter(before.iter().map(|it| &it.id));
+        let before = HashSet::<_>::from_iter(before.iter().map(|backup| &backup.id));
         let find_new = || {
             let all = repository.all(source.cluster)?;
             let saved = all
                 .iter()
-                .find(|it| !before.contains(&it.id) && tags.iter().all(|tag| it.has(tag)));
+                .find(|backup| !before.contains(&backup.id) && tags.iter().all(|tag| backup.has(tag)));
             anyhow::Ok((
                 saved
                     .context("restic has ended without an error, but the repository has no new backup")?
@@ -267,7 +270,7 @@ fn retag(
     let all = repository.all(&backup.hostname)?;
     let found = all
         .iter()
-        .find(|it| (it.time, &it.tree, &it.tags[..]) == (backup.time, &backup.tree, tags));
+        .find(|other| (other.time, &other.tree, &other.tags[..]) == (backup.time, &backup.tree, tags));
     let found =
         found.context("the repository does not show the new tags; check that it has space and can be written")?;
     Ok((found.clone(), all))

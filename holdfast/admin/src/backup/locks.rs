@@ -48,7 +48,7 @@ enum Verdict {
     Watch,
 }
 
-fn judge<'a>(locks: impl Iterator<Item = &'a Lock>, host: &str, now: Timestamp) -> Verdict {
+fn decide<'a>(locks: impl Iterator<Item = &'a Lock>, host: &str, now: Timestamp) -> Verdict {
     let verdict = |lock: &Lock| match (now.duration_since(lock.time) > OLD_AFTER, lock.hostname == host) {
         (false, false) => Verdict::Leave,
         _ if lock.watched >= PAUSES_UNTIL_DEAD => Verdict::Unlock,
@@ -72,14 +72,14 @@ pub(super) enum Need {
 pub(super) fn wait(repository: &Repository, need: Need, observer: &dyn Observer) -> Result<()> {
     let (host, mut locks) = (rustix::system::uname(), BTreeMap::new());
     for pauses in 0..PAUSES_MAX {
-        let is_whole = read(repository, &mut locks)?;
-        let verdict = judge(locks.values(), &host.nodename().to_string_lossy(), now());
-        if verdict == Verdict::Unlock && is_whole {
+        let knows_all_locks = refresh(repository, &mut locks)?;
+        let verdict = decide(locks.values(), &host.nodename().to_string_lossy(), now());
+        if verdict == Verdict::Unlock && knows_all_locks {
             repository.finish(&mut repository.restic(&["unlock"]))?;
-            read(repository, &mut locks)?;
+            refresh(repository, &mut locks)?;
         }
         let is_met = match need {
-            Need::SharedAccess => locks.values().all(|it| !it.exclusive),
+            Need::SharedAccess => locks.values().all(|lock| !lock.exclusive),
             Need::ExclusiveAccess => locks.is_empty(),
             Need::ExpiredLocksRemoved => verdict != Verdict::Watch,
         };
@@ -87,18 +87,18 @@ pub(super) fn wait(repository: &Repository, need: Need, observer: &dyn Observer)
             break;
         }
         if pauses == 0 {
-            let hosts = Vec::from_iter(locks.values().map(|it| escape::printable(&it.hostname))).join(", ");
+            let hosts = Vec::from_iter(locks.values().map(|lock| escape::printable(&lock.hostname))).join(", ");
             observer.note(&format!("Waiting for the lock that {hosts} has in the repository."));
         }
         let _ = crossbeam_channel::after(PAUSE).recv();
-        locks.values_mut().for_each(|it| it.watched += 1);
+        locks.values_mut().for_each(|lock| lock.watched += 1);
     }
     Ok(())
 }
 
 /// Brings `locks` up to date with the repository. Returns false if a lock was renewed meanwhile, so that the map lacks
 /// its successor.
-fn read(repository: &Repository, locks: &mut BTreeMap<String, Lock>) -> Result<bool> {
+fn refresh(repository: &Repository, locks: &mut BTreeMap<String, Lock>) -> Result<bool> {
     let ids = repository.list("locks")?;
     locks.retain(|id, _| ids.contains(id));
     for id in &ids {
@@ -133,7 +133,7 @@ mod tests {
             (vec![dead(), lock(90, "server", true, 20)], Verdict::Watch),
             (vec![dead(), lock(5, "own", true, 0)], Verdict::Watch),
         ] {
-            assert_eq!(judge(locks.iter(), "own", now), verdict);
+            assert_eq!(decide(locks.iter(), "own", now), verdict);
         }
     }
 }

@@ -242,7 +242,7 @@ pub(super) fn sort(mut listed: Vec<Listed>, own: u64, now: Timestamp) -> Vec<Lis
     let numbered = Vec::from_iter(
         listed
             .iter()
-            .filter_map(|it| Some((it.origin, it.backup.time, it.backup.tagged(NUMBER)?))),
+            .filter_map(|listed| Some((listed.origin, listed.backup.time, listed.backup.tagged(NUMBER)?))),
     );
     listed.sort_by_cached_key(|Listed { backup, origin }| {
         let created_ns = match origin {
@@ -253,7 +253,7 @@ pub(super) fn sort(mut listed: Vec<Listed>, own: u64, now: Timestamp) -> Vec<Lis
         let earlier = numbered
             .iter()
             .filter(|(of, time, _)| of == origin && *time <= backup.time);
-        let by_date = || (!backup.is_in_future(now)).then(|| earlier.map(|it| it.2).max().unwrap_or(0));
+        let by_date = || (!backup.is_in_future(now)).then(|| earlier.map(|(_, _, number)| *number).max().unwrap_or(0));
         (
             created_ns,
             backup.tagged(NUMBER).or_else(by_date),
@@ -277,10 +277,17 @@ pub(super) fn sort(mut listed: Vec<Listed>, own: u64, now: Timestamp) -> Vec<Lis
 /// Returns the ids of the backups that rules 3 to 5 allow to be removed. `listed` must be sorted. `expired` has the ids
 /// that the operator's policy would remove.
 pub(super) fn prunable<'a>(listed: &'a [Listed], expired: &HashSet<String>, now: Timestamp) -> Vec<&'a str> {
-    let own = Vec::from_iter(listed.iter().filter(|it| it.origin == Origin::Own).map(|it| &it.backup));
+    let own = Vec::from_iter(
+        listed
+            .iter()
+            .filter(|listed| listed.origin == Origin::Own)
+            .map(|listed| &listed.backup),
+    );
     let is_old = |backup: &Backup| now.duration_since(backup.time) > SPARED_FOR;
-    let newest = own.iter().rposition(|it| it.is_complete() && it.kept_as().is_none());
-    let newest_old = own.iter().rposition(|it| it.is_complete() && is_old(it));
+    let newest = own
+        .iter()
+        .rposition(|backup| backup.is_complete() && backup.kept_as().is_none());
+    let newest_old = own.iter().rposition(|backup| backup.is_complete() && is_old(backup));
     let may_go = |(position, backup): &(usize, &Backup)| match backup.is_complete() {
         _ if backup.kept_as().is_some() => false,
         true => expired.contains(&backup.id) && is_old(backup) && Some(*position) != newest,
@@ -289,7 +296,7 @@ pub(super) fn prunable<'a>(listed: &'a [Listed], expired: &HashSet<String>, now:
     own.into_iter()
         .enumerate()
         .filter(may_go)
-        .map(|(_, it)| it.id.as_str())
+        .map(|(_, backup)| backup.id.as_str())
         .collect()
 }
 
@@ -342,27 +349,44 @@ mod tests {
                 if !is_upgraded {
                     continue;
                 }
-                let listed = classify(repository.iter().map(|(it, _)| it.clone()).collect(), own, |_| false);
+                let listed = classify(
+                    repository.iter().map(|(backup, _)| backup.clone()).collect(),
+                    own,
+                    |_| false,
+                );
                 let expired = repository
                     .iter()
-                    .filter(|(it, _)| it.is_complete())
-                    .map(|(it, _)| it.id.clone())
+                    .filter(|(backup, _)| backup.is_complete())
+                    .map(|(backup, _)| backup.id.clone())
                     .collect();
                 let gone = prunable(&listed, &expired, at(now));
-                let is_ordinary = |(it, of): &&(Backup, u64)| *of == own && it.kept_as().is_none();
-                let last_good = repository.iter().filter(is_ordinary).rfind(|(it, _)| it.is_complete());
-                let is_old = |(it, _): &&(Backup, u64)| {
+                let is_ordinary = |(backup, of): &&(Backup, u64)| *of == own && backup.kept_as().is_none();
+                let last_good = repository
+                    .iter()
+                    .filter(is_ordinary)
+                    .rfind(|(backup, _)| backup.is_complete());
+                let is_old = |(backup, _): &&(Backup, u64)| {
                     let mut complete = repository
                         .iter()
                         .filter(|(other, of)| *of == own && other.is_complete());
-                    let deciding = complete.find(|(other, _)| other.time >= it.time);
+                    let deciding = complete.find(|(other, _)| other.time >= backup.time);
                     deciding.is_some_and(|(other, _)| other.time < at(now - 48 * HOUR_NS))
-                        && last_good.is_none_or(|(good, _)| good.id != it.id)
+                        && last_good.is_none_or(|(good, _)| good.id != backup.id)
                 };
-                let expected = Vec::from_iter(repository.iter().filter(is_ordinary).filter(is_old).map(|(it, _)| it));
-                assert_eq!(gone, Vec::from_iter(expected.iter().map(|it| &it.id)), "seed {seed}");
-                pruned_untagged += expected.iter().filter(|it| it.file_system().is_none()).count();
-                repository.retain(|(it, _)| !gone.contains(&it.id.as_str()));
+                let expected = Vec::from_iter(
+                    repository
+                        .iter()
+                        .filter(is_ordinary)
+                        .filter(is_old)
+                        .map(|(backup, _)| backup),
+                );
+                assert_eq!(
+                    gone,
+                    Vec::from_iter(expected.iter().map(|backup| &backup.id)),
+                    "seed {seed}"
+                );
+                pruned_untagged += expected.iter().filter(|backup| backup.file_system().is_none()).count();
+                repository.retain(|(backup, _)| !gone.contains(&backup.id.as_str()));
             }
         }
         assert!(pruned_untagged > 0);
@@ -382,7 +406,7 @@ mod tests {
         let made = made.map(|(hour, number)| {
             let tags = [format!("{FILE_SYSTEM}{start}")]
                 .into_iter()
-                .chain(number.map(|it| format!("{NUMBER}{it}")));
+                .chain(number.map(|number| format!("{NUMBER}{number}")));
             backup(start + hour * HOUR_NS, tags.collect())
         });
         let listed = sort(
@@ -393,8 +417,8 @@ mod tests {
         assert!(
             listed
                 .iter()
-                .map(|it| &it.backup.id)
-                .eq([1, 0, 2, 3, 4, 5].map(|it| &made[it].id))
+                .map(|listed| &listed.backup.id)
+                .eq([1, 0, 2, 3, 4, 5].map(|position| &made[position].id))
         );
         assert_eq!(listed[4].backup.made_unix_ms(), made[3].unix_ms());
     }

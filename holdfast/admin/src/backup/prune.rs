@@ -27,7 +27,12 @@ struct Group {
 /// Returns the ids of the backups of the file system `own` that should be removed now.
 pub(crate) fn due(repository: &Repository, listed: &[Listed], own: u64, now: Timestamp) -> Result<Vec<String>> {
     let policy = repository.words(POLICY);
-    let backups = Vec::from_iter(listed.iter().filter(|it| it.origin == Origin::Own).map(|it| &it.backup));
+    let backups = Vec::from_iter(
+        listed
+            .iter()
+            .filter(|listed| listed.origin == Origin::Own)
+            .map(|listed| &listed.backup),
+    );
     if policy.is_empty() || backups.is_empty() {
         return Ok(Vec::new());
     }
@@ -42,26 +47,26 @@ pub(crate) fn due(repository: &Repository, listed: &[Listed], own: u64, now: Tim
             "host",
         ]);
         let groups: Vec<Group> =
-            repository.query(forget.args(tags.iter().flat_map(|it| ["--tag", it])).args(&policy))?;
+            repository.query(forget.args(tags.iter().flat_map(|tag| ["--tag", tag])).args(&policy))?;
         anyhow::Ok(groups.into_iter().flat_map(|group| group.remove).flatten())
     };
     let mut tags = vec![format!("{COMPLETE},{FILE_SYSTEM}{own}")];
-    let mut expired = HashSet::<_>::from_iter(expired_among(&tags)?.map(|it| it.id));
+    let mut expired = HashSet::<_>::from_iter(expired_among(&tags)?.map(|backup| backup.id));
     // Backups with dates in the future would take the places that the policy has for the correctly dated ones. A
     // numbered backup therefore expires only if it also does among the correctly dated ones alone.
-    if backups.iter().any(|it| it.is_in_future(now)) {
+    if backups.iter().any(|backup| backup.is_in_future(now)) {
         let numbers = backups
             .iter()
-            .filter(|it| !it.is_in_future(now))
-            .filter_map(|it| it.tagged(NUMBER));
+            .filter(|backup| !backup.is_in_future(now))
+            .filter_map(|backup| backup.tagged(NUMBER));
         tags = numbers
             .take(ARGUMENTS_MAX)
-            .map(|it| format!("{},{NUMBER}{it}", tags[0]))
+            .map(|number| format!("{},{NUMBER}{number}", tags[0]))
             .collect();
-        let confirmed = HashSet::<_>::from_iter(expired_among(&tags)?.map(|it| it.id));
+        let confirmed = HashSet::<_>::from_iter(expired_among(&tags)?.map(|backup| backup.id));
         for backup in backups
             .iter()
-            .filter(|it| it.tagged(NUMBER).is_some() && !confirmed.contains(&it.id))
+            .filter(|backup| backup.tagged(NUMBER).is_some() && !confirmed.contains(&backup.id))
         {
             expired.remove(&backup.id);
         }
@@ -69,18 +74,19 @@ pub(crate) fn due(repository: &Repository, listed: &[Listed], own: u64, now: Tim
     // The backups from before release 0.3.0 have no file system tag, and age together with the later ones. restic
     // cannot select just these two kinds, so it is asked about all complete backups.
     let is_untagged = |backup: &Backup| backup.file_system().is_none();
-    if backups.iter().any(|it| is_untagged(it)) {
+    if backups.iter().any(|backup| is_untagged(backup)) {
         expired.extend(
             expired_among(&[COMPLETE.to_owned()])?
                 .filter(is_untagged)
-                .map(|it| it.id),
+                .map(|backup| backup.id),
         );
     }
 
     // Apply the rules, and remove nothing until one of the backups that may go is incomplete or old enough.
     let ids = prunable(listed, &expired, now);
-    let is_overdue = |it: &&Backup| {
-        (!it.is_complete() || now.duration_since(it.time) > SPARED_FOR + PRUNE_EVERY) && ids.contains(&&*it.id)
+    let is_overdue = |backup: &&Backup| {
+        (!backup.is_complete() || now.duration_since(backup.time) > SPARED_FOR + PRUNE_EVERY)
+            && ids.contains(&&*backup.id)
     };
     Ok(match backups.iter().any(is_overdue) {
         true => ids.into_iter().map(str::to_owned).collect(),
@@ -135,7 +141,7 @@ fn prune_options(mut policy: Vec<String>) -> Vec<String> {
     let mut is_shared = false;
     policy.retain(|word| {
         if word.starts_with('-') {
-            is_shared = SHARED.iter().any(|it| word.starts_with(it));
+            is_shared = SHARED.iter().any(|prefix| word.starts_with(prefix));
         }
         is_shared
     });

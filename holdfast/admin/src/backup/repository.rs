@@ -102,7 +102,7 @@ impl Repository {
 
     /// Opens the repository that the environment names, or otherwise the one in the file with the job's settings.
     pub fn open(settings: &Path) -> Result<Self> {
-        let has_location = |it: &Self| LOCATIONS.iter().any(|name| !it.words(name).is_empty());
+        let has_location = |repository: &Self| LOCATIONS.iter().any(|name| !repository.words(name).is_empty());
         let (mut repository, shown) = (
             Self {
                 environment: env::vars_os().collect(),
@@ -144,10 +144,12 @@ impl Repository {
 
     /// Returns true if this is the repository of the timer's job, whose settings are in the file `settings`. The status
     /// reports only about that repository. If the file cannot be read, this returns true.
-    pub(super) fn is_that_of(&self, settings: &Path) -> bool {
+    pub(super) fn is_configured_in(&self, settings: &Path) -> bool {
         // A shell may get another value from the file than systemd does, which takes a `$` literally, and a drop-in may
         // set the variable. So a process of the job's service counts too, and so does a literal match.
-        let literal = self.setting(LOCATIONS[0]).map(|it| format!("{}={it}", LOCATIONS[0]));
+        let literal = self
+            .setting(LOCATIONS[0])
+            .map(|location| format!("{}={location}", LOCATIONS[0]));
         let text = holdfast_config::text::read(settings).unwrap_or_default();
         Process::with_id("self").cgroups().contains("holdfast-backup.service")
             || text.lines().any(|line| Some(line) == literal.as_deref())
@@ -167,7 +169,7 @@ impl Repository {
 
     /// Returns the names of the repository's files of one kind, such as `locks`.
     pub(super) fn list(&self, kind: &str) -> Result<BTreeSet<String>> {
-        let output = Self::judge(self.reader(&["list", kind, "--quiet"]).output_to(ANSWER).capture())?;
+        let output = Self::output_or_error(self.reader(&["list", kind, "--quiet"]).output_to(ANSWER).capture())?;
         Ok(String::from_utf8_lossy(&output).lines().map(str::to_owned).collect())
     }
 
@@ -229,7 +231,7 @@ impl Repository {
     }
 
     /// Returns the output of a successful run, and otherwise an error for the operator.
-    fn judge(ended: program::Result<Ended>) -> Result<Vec<u8>> {
+    fn output_or_error(ended: program::Result<Ended>) -> Result<Vec<u8>> {
         ended.and_then(Ended::success).map_err(|error| match error {
             program::Error::Start { cause, .. } if cause.kind() == ErrorKind::NotFound => {
                 anyhow!("restic is not installed; run: apt install restic")
@@ -241,12 +243,12 @@ impl Repository {
 
     /// Runs restic to its end.
     pub(super) fn finish(&self, program: &mut Program) -> Result<()> {
-        Self::judge(program.capture()).map(drop)
+        Self::output_or_error(program.capture()).map(drop)
     }
 
     /// Runs restic with `--json`, and parses the first value that it prints. No output and `null` give the default.
     pub(super) fn query<T: DeserializeOwned + Default>(&self, program: &mut Program) -> Result<T> {
-        let output = Self::judge(program.arg("--json").output_to(ANSWER).capture())?;
+        let output = Self::output_or_error(program.arg("--json").output_to(ANSWER).capture())?;
         let first = serde_json::Deserializer::from_slice(&output)
             .into_iter::<Option<T>>()
             .next();
@@ -266,7 +268,7 @@ impl Repository {
                 read = serde_json::from_slice(line).map(&mut each);
             }
         });
-        Self::judge(ended)?;
+        Self::output_or_error(ended)?;
         read.context("reading restic's list of files")
     }
 
@@ -279,12 +281,12 @@ impl Repository {
         let withdrawn = BTreeSet::from_iter(
             backups
                 .iter()
-                .filter(|it| it.has(INCOMPLETE) || it.has(&it.tree_tag()))
-                .filter_map(|it| it.original.clone()),
+                .filter(|backup| backup.has(INCOMPLETE) || backup.has(&backup.tree_tag()))
+                .filter_map(|backup| backup.original.clone()),
         );
         backups
             .iter_mut()
-            .for_each(|it| it.is_withdrawn = withdrawn.contains(&it.id));
+            .for_each(|backup| backup.is_withdrawn = withdrawn.contains(&backup.id));
         Ok(backups)
     }
 
@@ -302,17 +304,20 @@ impl Repository {
 
     /// Returns the backups of the same file system that were made after this one, oldest first.
     pub(super) fn later_than(&self, backup: &Backup) -> Result<Vec<Backup>> {
-        let listed = self.classified(&backup.hostname, 0)?.into_iter().map(|it| it.backup);
-        let later = listed.skip_while(|it| it.id != backup.id).skip(1);
+        let listed = self
+            .classified(&backup.hostname, 0)?
+            .into_iter()
+            .map(|listed| listed.backup);
+        let later = listed.skip_while(|other| other.id != backup.id).skip(1);
         Ok(later
-            .filter(|it| backup.file_system().is_none_or(|own| it.file_system() == Some(own)))
+            .filter(|other| backup.file_system().is_none_or(|own| other.file_system() == Some(own)))
             .collect())
     }
 
     /// Returns the complete backups of one host, oldest first. It is an error if there is none.
     pub fn complete(&self, host: &str, own: u64) -> Result<Vec<Listed>> {
         let mut listed = self.classified(host, own)?;
-        listed.retain(|it| it.backup.is_complete());
+        listed.retain(|listed| listed.backup.is_complete());
         ensure!(
             !listed.is_empty(),
             "the repository has no complete backup of the cluster {host:?}; if it had another name, give that with --host"

@@ -55,7 +55,7 @@ impl Site {
     /// Reads the description from a backup. Returns `None` for the backup of an earlier release, which has none.
     pub(crate) fn of(repository: &Repository, backup: &Backup) -> Result<Option<Self>> {
         dump(repository, backup, FACTS)?
-            .map(|mut it| repository.query(&mut it))
+            .map(|mut command| repository.query(&mut command))
             .transpose()
     }
 
@@ -83,8 +83,8 @@ impl Site {
         let all = classes
             .configured
             .iter()
-            .map(|it| (&it.path, &it.class))
-            .chain(classes.given.iter().map(|it| (&it.path, &it.class)));
+            .map(|configured| (&configured.path, &configured.class))
+            .chain(classes.given.iter().map(|given| (&given.path, &given.class)));
         let mut site = Self {
             configuration: text::read(own.config_file.as_ref())?,
             config_file: own.config_file.clone().into(),
@@ -102,7 +102,7 @@ impl Site {
                 .vip
                 .iter()
                 .flat_map(|vip| vip.addresses())
-                .map(|it| format!("Address: {it}")),
+                .map(|address| format!("Address: {address}")),
         );
         let directories = Vec::from_iter(binds(&config.units).union(&links(&config.units)).map(escape::path));
         needs.extend(
@@ -113,7 +113,7 @@ impl Site {
         needs.extend(
             directories
                 .iter()
-                .map(|it| format!("Directory: .{it} of the data at {it}")),
+                .map(|directory| format!("Directory: .{directory} of the data at {directory}")),
         );
         for unit in &config.units {
             let kind = match &unit.control {
@@ -126,17 +126,19 @@ impl Site {
             needs.push(format!(
                 "Unit {}: {kind}{}",
                 unit.name,
-                version.map(|it| format!(", version {}", it.value)).unwrap_or_default()
+                version
+                    .map(|order| format!(", version {}", order.value))
+                    .unwrap_or_default()
             ));
             let record = cluster.order(&Record::Images(&unit.name).key());
             let record: serde_json::Value = record
-                .and_then(|it| serde_json::from_str(&it.value).ok())
+                .and_then(|order| serde_json::from_str(&order.value).ok())
                 .unwrap_or_default();
             let image = |pin: &serde_json::Value| {
                 let field = |key: &str| {
                     pin[key]
                         .as_str()
-                        .filter(|it| !it.is_empty())
+                        .filter(|value| !value.is_empty())
                         .unwrap_or("unknown")
                         .to_owned()
                 };
@@ -146,16 +148,16 @@ impl Site {
                 record["services"]
                     .as_object()
                     .into_iter()
-                    .flat_map(|it| it.values())
+                    .flat_map(|services| services.values())
                     .map(image),
             ));
         }
-        for it in cluster.active().iter().flat_map(|node| &node.status.accounts) {
+        for account in cluster.active().iter().flat_map(|node| &node.status.accounts) {
             needs.push(format!(
                 "{} {}: id {}",
-                if it.group { "Group" } else { "User" },
-                it.name,
-                it.id
+                if account.group { "Group" } else { "User" },
+                account.name,
+                account.id
             ));
         }
         Ok(site)
@@ -203,7 +205,7 @@ impl SiteFiles {
                 .join(PathBuf::from_iter(path.strip_prefix("/").unwrap_or(path).components()));
             file.parent()
                 .iter()
-                .try_for_each(|it| it.create_directories(&mut |_| Ok(())))?;
+                .try_for_each(|parent| parent.create_directories(&mut |_| Ok(())))?;
             file.create_new()?.write_all(contents).and_then(|()| file.node())
         };
         let site = block_on(Site::gather(socket))?;

@@ -143,7 +143,7 @@ impl Standalone<'_> {
             parent.join(path.file_name().unwrap_or_default()),
             parent.metadata()?.dev(),
         );
-        let is_volume = holdfast_host::mounts::containing(&path).is_some_and(|it| it.point == path);
+        let is_volume = holdfast_host::mounts::containing(&path).is_some_and(|mount| mount.point == path);
         Ok(match target.find()? {
             Some(found) if is_volume || found.dev() != device => {
                 (RootedPath::open_root(&path)?, RootedPath::open_root(&path)?.join(WORK))
@@ -162,7 +162,7 @@ impl Standalone<'_> {
             "var/spool/asterisk/monitor",
         ]
         .map(str::to_owned);
-        let (named, mut found) = (site.map_or(&usual[..], |it| &it.recordings), Contents::default());
+        let (named, mut found) = (site.map_or(&usual[..], |site| &site.recordings), Contents::default());
         self.repository.walk(backup, None, |entry| {
             let Ok(path) = Path::new(&entry.path).strip_prefix(format!("/{SNAPSHOT}")) else {
                 return;
@@ -180,7 +180,11 @@ impl Standalone<'_> {
             found
                 .essential
                 .extend(path.parent().filter(|_| is_database).map(Path::to_owned));
-            match found.recordings.iter().position(|it| path.starts_with(it)) {
+            match found
+                .recordings
+                .iter()
+                .position(|directory| path.starts_with(directory))
+            {
                 // The PBX needs a database before it starts, so this directory cannot wait.
                 Some(position) if is_database => {
                     found.recordings.remove(position);
@@ -278,8 +282,8 @@ impl Standalone<'_> {
 
         // The first part is everything but the recordings. It is skipped if an earlier run has finished moving it.
         // Release 0.3.0 had no `MOVING`, and kept the files that it had yet to move in the directory `verified`.
-        let is_moving =
-            work.join(MOVING).find()?.is_some() || aside::measure(&work.join("verified")).is_ok_and(|it| it.0 > 0);
+        let is_moving = work.join(MOVING).find()?.is_some()
+            || aside::measure(&work.join("verified")).is_ok_and(|(files, _)| files > 0);
         let has_begun = work.join(BEGUN).find()?.is_some();
         if is_moving || !has_begun {
             let early = Selection {
@@ -301,7 +305,11 @@ impl Standalone<'_> {
             rustix::fs::syncfs(work.open_directory()?)?;
             work.join(MOVING).remove_directory()?;
         }
-        if let Some(path) = contents.essential.iter().find(|it| target.join(it).metadata().is_err()) {
+        if let Some(path) = contents
+            .essential
+            .iter()
+            .find(|path| target.join(path).metadata().is_err())
+        {
             bail!(
                 "{} has gone since the last run. Put it back, or empty the directory to begin again",
                 escape::path(path)

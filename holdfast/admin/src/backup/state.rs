@@ -22,7 +22,7 @@ pub(super) struct Records<'a> {
     socket: &'a Path,
     /// True if the caller uses the repository of the timer's job, which is what the records are about. For any other
     /// repository, they read as empty and are never written.
-    pub(super) apply: bool,
+    pub(super) is_timer_repository: bool,
 }
 
 /// This node's turn at a job. Dropping it ends the turn.
@@ -47,18 +47,21 @@ impl<'a> Records<'a> {
         let has_same_id = || anyhow::Ok(Self::of_timer(socket).read::<Check>()?.repository == repository.id()?);
         Self {
             socket,
-            apply: repository.is_that_of(settings) || has_same_id().unwrap_or(false),
+            is_timer_repository: repository.is_configured_in(settings) || has_same_id().unwrap_or(false),
         }
     }
 
     /// Opens the records of the timer's repository.
     pub(super) fn of_timer(socket: &'a Path) -> Self {
-        Self { socket, apply: true }
+        Self {
+            socket,
+            is_timer_repository: true,
+        }
     }
 
     pub(super) fn read<T: State>(&self) -> Result<T> {
         let status = block_on(async { Daemon::connect(self.socket.to_owned()).await?.cluster().await })?;
-        Ok(if self.apply {
+        Ok(if self.is_timer_repository {
             T::of(&Cluster::of(&status).orders)
         } else {
             T::default()
@@ -67,7 +70,7 @@ impl<'a> Records<'a> {
 
     /// Stores a record. With a daemon of an older release, this succeeds and stores nothing.
     pub(super) fn write<T: State>(&self, state: &T) -> Result<()> {
-        if !self.apply {
+        if !self.is_timer_repository {
             return Ok(());
         }
         let state = backups::State {

@@ -79,8 +79,8 @@ impl Found {
     fn newest_unix_ms(&self) -> u64 {
         self.listed
             .iter()
-            .rfind(|it| it.origin == Origin::Own)
-            .map_or(0, |it| it.backup.unix_ms())
+            .rfind(|listed| listed.origin == Origin::Own)
+            .map_or(0, |listed| listed.backup.unix_ms())
     }
 }
 
@@ -125,7 +125,8 @@ impl Upkeep<'_> {
         };
         let check: Check = round.records.read()?;
         let is_repeated = occasion == Occasion::Operator && check.attempts.is_open();
-        let is_checked = round.records.apply && (is_repeated || check.is_due(&found.id, found.newest_unix_ms()));
+        let is_checked =
+            round.records.is_timer_repository && (is_repeated || check.is_due(&found.id, found.newest_unix_ms()));
         if is_checked {
             round.check(&found, false)?;
         } else if let Some(failure) = check.attempts.failure {
@@ -155,10 +156,10 @@ impl Upkeep<'_> {
     }
 
     fn days(&self) -> Result<u16> {
-        let Some(text) = self.repository.setting(DAYS).filter(|it| !it.is_empty()) else {
+        let Some(text) = self.repository.setting(DAYS).filter(|text| !text.is_empty()) else {
             return Ok(DAYS_DEFAULT);
         };
-        let days = text.trim().parse().ok().filter(|it| *it <= DAYS_MAX);
+        let days = text.trim().parse().ok().filter(|days| *days <= DAYS_MAX);
         days.with_context(|| {
             format!("{DAYS}: expected a number from 0 to {DAYS_MAX}; got {text:?}. Correct backup.env")
         })
@@ -199,7 +200,7 @@ impl Round<'_> {
         check.attempts.begin(unix_ms());
         self.records.write(&check)?;
         let outcome = days.and_then(|_| {
-            let has_backup = found.listed.iter().any(|it| it.backup.is_complete());
+            let has_backup = found.listed.iter().any(|listed| listed.backup.is_complete());
             ensure!(has_backup, "the repository has no complete backup of this cluster");
             upkeep.run_check(share).or_else(|_| {
                 self.records.write(&Suspect(Some((found.id.clone(), share))))?;
@@ -255,7 +256,7 @@ impl Round<'_> {
         }
         locks::wait(repository, Need::ExpiredLocksRemoved, upkeep.observer)?;
         // The turn at the backup job makes the backups on all nodes wait during the prune.
-        let (count, _no_backup) = (ids.len(), self.records.take_turn(SNAPSHOT, true)?);
+        let (count, _backup_turn) = (ids.len(), self.records.take_turn(SNAPSHOT, true)?);
         ensure!(!self.turn.is_lost(), "the daemon stopped meanwhile");
         // One attempt a day shows whether the repository still is append-only.
         if is_append_only {

@@ -78,7 +78,7 @@ impl<'a> Server<'a> {
             .push((node.clone(), Invitation::new(&secret, lifetime)));
         Token {
             secret,
-            pin: token::pin(&self.authority.own().certificate),
+            fingerprint: token::fingerprint(&self.authority.own().certificate),
             server: self.config.cluster.nodes[self.config.this].address,
             node: node.address,
         }

@@ -16,14 +16,14 @@ const CHECKSUM_BYTES: usize = 5;
 pub struct Token {
     pub(super) secret: [u8; 16],
     /// The fingerprint of the CA.
-    pub(super) pin: [u8; 16],
+    pub(super) fingerprint: [u8; 16],
     /// The address at which `holdfast setup` runs.
     pub(super) server: IpAddr,
     /// The only address from which the token works.
     pub node: IpAddr,
 }
 
-pub(super) fn pin(ca: &str) -> [u8; 16] {
+pub(super) fn fingerprint(ca: &str) -> [u8; 16] {
     *blake3::hash(ca.as_bytes())
         .as_bytes()
         .first_chunk()
@@ -33,11 +33,11 @@ pub(super) fn pin(ca: &str) -> [u8; 16] {
 impl Token {
     /// Returns true if this is the CA certificate that the token names.
     pub fn pins(&self, ca: &str) -> bool {
-        self.pin == pin(ca)
+        self.fingerprint == fingerprint(ca)
     }
 
     pub fn encode(&self) -> String {
-        let mut body = [self.secret, self.pin].concat();
+        let mut body = [self.secret, self.fingerprint].concat();
         for address in [self.server, self.node] {
             match address {
                 IpAddr::V4(address) => body.extend(address.octets()),
@@ -63,7 +63,7 @@ impl Token {
         let bytes = URL_SAFE_NO_PAD.decode(word).ok()?;
         let (checksum, body) = bytes.split_at_checked(CHECKSUM_BYTES)?;
         let (&secret, rest) = body.split_first_chunk()?;
-        let (&pin, addresses) = rest.split_first_chunk()?;
+        let (&fingerprint, addresses) = rest.split_first_chunk()?;
         let (server, node) = addresses.split_at(addresses.len() / 2);
         let address = |octets: &[u8]| {
             <[u8; 4]>::try_from(octets)
@@ -73,7 +73,7 @@ impl Token {
         };
         blake3::hash(body).as_bytes().starts_with(checksum).then_some(Self {
             secret,
-            pin,
+            fingerprint,
             server: address(server)?,
             node: address(node)?,
         })
@@ -90,7 +90,7 @@ mod tests {
             let [server, node] = addresses.map(|address| address.parse().unwrap());
             let token = Token {
                 secret: [7; 16],
-                pin: pin("ca"),
+                fingerprint: fingerprint("ca"),
                 server,
                 node,
             };

@@ -42,9 +42,9 @@ pub struct Done {
 
 /// The offsets of a file's blocks that could not be exported correctly.
 #[derive(Default)]
-struct Bad {
+struct BadBlocks {
     /// These do not match their checksums.
-    damaged: Vec<u64>,
+    corrupt: Vec<u64>,
     /// For these the disk returned an error.
     unreadable: Vec<u64>,
 }
@@ -53,7 +53,7 @@ pub(super) struct Tree<'a> {
     store: &'a RealStore,
     out: &'a RootedPath,
     /// The files that the omitted log entries may have changed.
-    unsettled: HashSet<Ino>,
+    uncertain_files: HashSet<Ino>,
     /// The path at which each inode with several hard links was first written.
     first_names: HashMap<Ino, RootedPath>,
     done: Done,
@@ -64,13 +64,13 @@ impl<'a> Tree<'a> {
     pub(super) fn new(
         store: &'a RealStore,
         out: &'a RootedPath,
-        unsettled: HashSet<Ino>,
+        uncertain_files: HashSet<Ino>,
         observer: &'a dyn Observer,
     ) -> Self {
         Self {
             store,
             out,
-            unsettled,
+            uncertain_files,
             first_names: HashMap::new(),
             done: Done::default(),
             observer,
@@ -80,7 +80,7 @@ impl<'a> Tree<'a> {
     pub(super) fn export(mut self) -> anyhow::Result<Done> {
         let root = self.store.inode(Ino::ROOT);
         let root = root.map_err(|error| self.unreadable(self.out, Ino::ROOT, &error)).ok();
-        self.directory(Ino::ROOT, root.as_ref(), self.out)?;
+        self.write_directory(Ino::ROOT, root.as_ref(), self.out)?;
         self.observer.clear_progress();
         Ok(self.done)
     }
@@ -97,7 +97,7 @@ impl<'a> Tree<'a> {
 
     /// Writes the entries of a directory that has been created, and then its attributes if its inode could be read. The
     /// attributes come last, because each new entry would change the directory's times.
-    fn directory(&mut self, ino: Ino, inode: Option<&Inode>, path: &RootedPath) -> anyhow::Result<()> {
+    fn write_directory(&mut self, ino: Ino, inode: Option<&Inode>, path: &RootedPath) -> anyhow::Result<()> {
         let mut after = 0;
         loop {
             let page = match self.store.readdir(ino, after, PAGE) {
@@ -110,27 +110,31 @@ impl<'a> Tree<'a> {
             let Some((last, _)) = page.last() else { break };
             after = *last;
             for (_, child) in &page {
-                self.entry(child, &path.join(OsStr::from_bytes(&child.name)))?;
+                self.write_entry(child, &path.join(OsStr::from_bytes(&child.name)))?;
             }
         }
         self.done.directories += 1;
         if let Some(inode) = inode {
-            self.attributes(ino, inode, path);
+            self.set_attributes(ino, inode, path);
         }
         Ok(())
     }
 
     /// Writes one directory entry, and everything below it.
-    fn entry(&mut self, child: &Child, path: &RootedPath) -> anyhow::Result<()> {
+    fn write_entry(&mut self, child: &Child, path: &RootedPath) -> anyhow::Result<()> {
         let inode = self.store.inode(child.ino);
         let inode = inode.map_err(|error| self.unreadable(path, child.ino, &error)).ok();
         // A directory's entries can be read even if its inode cannot. The type in its entry then identifies it.
         if inode.as_ref().map_or(child.kind == libc::S_IFDIR, Inode::is_dir) {
             let is_new = |is_new: bool| is_new.then_some(()).ok_or(io::ErrorKind::AlreadyExists.into());
             if let Err(error) = path.create_directory().and_then(is_new) {
-                return self.refused(path, "cannot create the directory, so its contents are omitted", error);
+                return self.handle_create_error(
+                    path,
+                    "cannot create the directory, so its contents are omitted",
+                    error,
+                );
             }
-            return self.directory(child.ino, inode.as_ref(), path);
+            return self.write_directory(child.ino, inode.as_ref(), path);
         }
         let Some(inode) = inode else { return Ok(()) };
         if let Some(first) = self.first_names.get(&child.ino) {
@@ -139,28 +143,28 @@ impl<'a> Tree<'a> {
             };
             let first = escape::path(first.relative());
             let what = format!("cannot create a hard link to /{first}, so the file is written again");
-            self.refused(path, &what, error)?;
+            self.handle_create_error(path, &what, error)?;
         }
-        if let Err(error) = self.make(child.ino, &inode, path)? {
-            return self.refused(path, "cannot create it", error);
+        if let Err(error) = self.create(child.ino, &inode, path)? {
+            return self.handle_create_error(path, "cannot create it", error);
         }
         if inode.nlink > 1 {
             self.first_names.entry(child.ino).or_insert_with(|| path.clone());
         }
-        self.attributes(child.ino, &inode, path);
+        self.set_attributes(child.ino, &inode, path);
         self.done.others += 1;
         Ok(())
     }
 
     /// Creates anything but a directory. The inner error is a failure to create it. The outer one is a failure to write
     /// its data, which ends the export.
-    fn make(&mut self, ino: Ino, inode: &Inode, path: &RootedPath) -> anyhow::Result<io::Result<()>> {
+    fn create(&mut self, ino: Ino, inode: &Inode, path: &RootedPath) -> anyhow::Result<io::Result<()>> {
         if inode.is_file() {
             let made = path
                 .create_new()
                 .and_then(|file| file.set_len(inode.size).map(|()| file));
             return match made {
-                Ok(file) => self.file(ino, &file, path).map(Ok),
+                Ok(file) => self.write_data(ino, &file, path).map(Ok),
                 Err(error) => Ok(Err(error)),
             };
         }
@@ -174,9 +178,12 @@ impl<'a> Tree<'a> {
 
     /// Handles a failure to create something in the output. It returns the error if nothing more can be written there,
     /// and otherwise only reports it.
-    fn refused(&mut self, path: &RootedPath, what: &str, error: io::Error) -> anyhow::Result<()> {
-        const ENDS: [i32; 4] = [libc::ENOSPC, libc::EDQUOT, libc::EROFS, libc::EIO];
-        if error.raw_os_error().is_some_and(|number| ENDS.contains(&number)) {
+    fn handle_create_error(&mut self, path: &RootedPath, what: &str, error: io::Error) -> anyhow::Result<()> {
+        const FATAL_ERRORS: [i32; 4] = [libc::ENOSPC, libc::EDQUOT, libc::EROFS, libc::EIO];
+        if error
+            .raw_os_error()
+            .is_some_and(|number| FATAL_ERRORS.contains(&number))
+        {
             return Err(error).with_context(|| format!("writing {}", escape::path(path.path())));
         }
         self.problem(path, &format!("{what}: {error}"));
@@ -184,9 +191,9 @@ impl<'a> Tree<'a> {
     }
 
     /// Writes a file's data, with holes where the store has them, and reports its bad blocks.
-    fn file(&mut self, ino: Ino, file: &File, path: &RootedPath) -> anyhow::Result<()> {
+    fn write_data(&mut self, ino: Ino, file: &File, path: &RootedPath) -> anyhow::Result<()> {
         let failed = || format!("writing {}", escape::path(path.path()));
-        let mut bad = Bad::default();
+        let mut bad = BadBlocks::default();
         let mut at = 0;
         loop {
             let (data, hole) = match self.next_data(ino, at) {
@@ -204,7 +211,7 @@ impl<'a> Tree<'a> {
             while at < hole {
                 // Each piece ends at a multiple of `PIECE`, so that no block is split.
                 let end = hole.min((at / PIECE + 1) * PIECE);
-                self.piece(ino, at, end, file, &mut bad).with_context(failed)?;
+                self.write_piece(ino, at, end, file, &mut bad).with_context(failed)?;
                 self.done.bytes += end - at;
                 at = end;
                 self.observer.progress(
@@ -214,19 +221,19 @@ impl<'a> Tree<'a> {
                 );
             }
         }
-        if !bad.damaged.is_empty() {
-            let why = if self.unsettled.contains(&ino) {
+        if !bad.corrupt.is_empty() {
+            let why = if self.uncertain_files.contains(&ino) {
                 "; they may contain data of an omitted log entry"
             } else {
                 ""
             };
             let what = "corrupt: ";
-            let is = format!("checksum mismatch; exported as found on the disk{why}");
-            self.tell_bad(path, what, &bad.damaged, &is);
+            let consequence = format!("checksum mismatch; exported as found on the disk{why}");
+            self.report_bad_blocks(path, what, &bad.corrupt, &consequence);
         }
         if !bad.unreadable.is_empty() {
-            let is = "the disk returned an error; replaced by zeros";
-            self.tell_bad(path, "unreadable: ", &bad.unreadable, is);
+            let consequence = "the disk returned an error; replaced by zeros";
+            self.report_bad_blocks(path, "unreadable: ", &bad.unreadable, consequence);
         }
         Ok(())
     }
@@ -243,7 +250,7 @@ impl<'a> Tree<'a> {
     ///
     /// A block that does not match its checksum is written as it is, because usually only a few bits are wrong. A block
     /// that cannot be read stays zeros. Both kinds are added to `bad`.
-    fn piece(&self, ino: Ino, from: u64, to: u64, file: &File, bad: &mut Bad) -> anyhow::Result<()> {
+    fn write_piece(&self, ino: Ino, from: u64, to: u64, file: &File, bad: &mut BadBlocks) -> anyhow::Result<()> {
         if let Ok(bytes) = self.store.read(ino, from, (to - from) as usize) {
             return Ok(file.write_all_at(&bytes, from)?);
         }
@@ -257,7 +264,7 @@ impl<'a> Tree<'a> {
                     let mut bytes = vec![0; (end - at) as usize];
                     if self.store.data.read(ino, &mut bytes, at).is_ok() {
                         file.write_all_at(&bytes, at)?;
-                        bad.damaged.push(at);
+                        bad.corrupt.push(at);
                     } else {
                         bad.unreadable.push(at);
                     }
@@ -268,27 +275,27 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    fn tell_bad(&mut self, path: &RootedPath, what: &str, blocks: &[u64], is: &str) {
-        const TOLD: usize = 8;
+    fn report_bad_blocks(&mut self, path: &RootedPath, what: &str, blocks: &[u64], consequence: &str) {
+        const OFFSETS_SHOWN: usize = 8;
         let mut offsets = blocks
             .iter()
-            .take(TOLD)
+            .take(OFFSETS_SHOWN)
             .map(u64::to_string)
             .collect::<Vec<_>>()
             .join(", ");
-        if blocks.len() > TOLD {
+        if blocks.len() > OFFSETS_SHOWN {
             offsets.push_str(", ...");
         }
         let blocks = blocks.len();
         self.problem(
             path,
-            &format!("{what}{blocks} of its {BLOCK}-byte blocks, at {offsets}: {is}"),
+            &format!("{what}{blocks} of its {BLOCK}-byte blocks, at {offsets}: {consequence}"),
         );
     }
 
     /// Sets the attributes, and reports each failure. The owner comes first, because changing it clears the set-id bits
     /// and capabilities. The times come last.
-    fn attributes(&mut self, ino: Ino, inode: &Inode, path: &RootedPath) {
+    fn set_attributes(&mut self, ino: Ino, inode: &Inode, path: &RootedPath) {
         let node = match path.node() {
             Ok(node) => node,
             Err(error) => return self.problem(path, &format!("cannot set its attributes: {error}")),
@@ -300,7 +307,7 @@ impl<'a> Tree<'a> {
             );
         }
         match self.store.xattrs(ino) {
-            Ok(xattrs) => self.xattrs(&xattrs, &node, path),
+            Ok(xattrs) => self.set_xattrs(&xattrs, &node, path),
             Err(error) => self.problem(path, &format!("cannot read its extended attributes: {}", chain(&error))),
         }
         if !inode.is_symlink()
@@ -317,7 +324,7 @@ impl<'a> Tree<'a> {
         }
     }
 
-    fn xattrs(&mut self, xattrs: &Xattrs, node: &Node, path: &RootedPath) {
+    fn set_xattrs(&mut self, xattrs: &Xattrs, node: &Node, path: &RootedPath) {
         for (name, value) in &xattrs.0 {
             if let Err(error) = node.set_attribute(OsStr::from_bytes(name), value) {
                 let name = escape::escape(name);

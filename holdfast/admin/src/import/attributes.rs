@@ -17,11 +17,11 @@ pub(crate) type Attributes = BTreeMap<OsString, Vec<u8>>;
 
 /// Returns true if an extended attribute is copied. It is not if Holdfast's file system refuses it, if it belongs to
 /// the source's machine or file system, or if it is one of Holdfast's own markers.
-pub(super) fn is_kept(name: &OsStr) -> bool {
+pub(super) fn is_copied(name: &OsStr) -> bool {
     let name = name.as_bytes();
-    let kept = [&b"user."[..], b"trusted.", b"security."];
+    let namespaces = [&b"user."[..], b"trusted.", b"security."];
     let acl = [&b"system.posix_acl_access"[..], b"system.posix_acl_default"];
-    (kept.iter().any(|space| name.starts_with(space)) || acl.contains(&name))
+    (namespaces.iter().any(|space| name.starts_with(space)) || acl.contains(&name))
         && name != b"security.capability"
         // SELinux labels belong to each machine's policy.
         && name != b"security.selinux"
@@ -62,12 +62,15 @@ pub(crate) fn set(node: &Node, source: &Metadata, wanted: &Attributes) -> io::Re
         node.set_owner(source.uid(), source.gid())?;
     }
     let have = all(node)?;
-    for (name, value) in wanted.iter().filter(|(name, _)| is_kept(name)) {
+    for (name, value) in wanted.iter().filter(|(name, _)| is_copied(name)) {
         if have.get(name) != Some(value) {
             node.set_attribute(name, value)?;
         }
     }
-    for name in have.keys().filter(|name| is_kept(name) && !wanted.contains_key(*name)) {
+    for name in have
+        .keys()
+        .filter(|name| is_copied(name) && !wanted.contains_key(*name))
+    {
         node.remove_attribute(name)?;
     }
     // The mode comes last. Changing the owner clears the set-id bits, and setting an ACL changes the group bits.

@@ -128,11 +128,11 @@ impl Copy<'_> {
 
         // Give the copy the source's length and holes. Only its first `present` bytes can have earlier data.
         let to = self.to.open_file(OFlags::RDWR | OFlags::CREATE).map_err(mount)?;
-        let old = to.metadata().map_err(mount)?.len();
-        if old != before.len() {
+        let old_len = to.metadata().map_err(mount)?.len();
+        if old_len != before.len() {
             to.set_len(before.len()).map_err(mount)?;
         }
-        let present = old.min(before.len());
+        let present = old_len.min(before.len());
         for (start, end) in holes(&segments, present) {
             rustix::fs::fallocate(
                 &to,
@@ -152,7 +152,7 @@ impl Copy<'_> {
                 return Ok(Outcome::Changing);
             }
             hasher.update(piece);
-            if at >= present || !holds(&to, piece, at, &mut other)? {
+            if at >= present || !has_piece(&to, piece, at, &mut other)? {
                 to.write_all_at(piece, at).map_err(mount)?;
                 add(&self.report.written, len as u64);
             }
@@ -195,7 +195,7 @@ impl Copy<'_> {
     fn verify(&self, segments: &[(u64, u64)], len: u64, expected: &blake3::Hash) -> Result<(), Failure> {
         let mut to = self.to.open_file(OFlags::RDONLY).map_err(mount)?;
         // Only the mount accepts direct reads of any length. A copy on a local file system is read through the cache.
-        if rustix::fs::fstatfs(&to).is_ok_and(|it| it.f_type == libc::FUSE_SUPER_MAGIC) {
+        if rustix::fs::fstatfs(&to).is_ok_and(|stat| stat.f_type == libc::FUSE_SUPER_MAGIC) {
             to = self.to.open_file(OFlags::RDONLY | OFlags::DIRECT).map_err(mount)?;
         }
         if to.metadata().map_err(mount)?.len() != len {
@@ -240,7 +240,7 @@ impl Copy<'_> {
 }
 
 /// Returns true if the copy already has this piece at the offset.
-fn holds(to: &File, piece: &[u8], at: u64, buffer: &mut Vec<u8>) -> Result<bool, Failure> {
+fn has_piece(to: &File, piece: &[u8], at: u64, buffer: &mut Vec<u8>) -> Result<bool, Failure> {
     buffer.resize(PIECE, 0);
     let have = &mut buffer[..piece.len()];
     match to.read_exact_at(have, at) {

@@ -12,7 +12,7 @@ use std::sync::PoisonError;
 use holdfast_beneath::{Node, RootedPath};
 use rustix::fs::{FileType, RenameFlags};
 
-use super::attributes::{self, Attributes, is_kept};
+use super::attributes::{self, Attributes, is_copied};
 use super::file::{Copy, Failure, Outcome};
 use super::pass::{Job, Pass, same_kind, wall_ms};
 use super::report::add;
@@ -29,24 +29,24 @@ pub(super) const INCOMPLETE: &str = ".holdfast-incomplete";
 impl Pass<'_> {
     /// Handles an error of the target. One that concerns only this file is reported, and the pass goes on. Any other
     /// ends the pass.
-    pub(super) fn refused(&self, from: &RootedPath, to: &RootedPath, error: io::Error) {
+    pub(super) fn handle_target_error(&self, from: &RootedPath, to: &RootedPath, error: io::Error) {
         match error.raw_os_error() {
             Some(libc::EMLINK | libc::ENAMETOOLONG | libc::EFBIG | libc::EPERM | libc::EINVAL | libc::EOPNOTSUPP) => {
                 self.report
                     .problem(from, &format!("cannot write it to the mount: {error}"));
             }
-            _ => self.end(to, error),
+            _ => self.abort(to, error),
         }
     }
 
     /// Makes `to` a hard link to `first`, which is the copy of the inode's first name.
     pub(super) fn link(&self, first: &RootedPath, to: &RootedPath, source: &Metadata) -> io::Result<()> {
         if let Some(meta) = to.find()? {
-            let Some(is) = first.find()? else {
-                self.leave_out(to, source);
+            let Some(first_meta) = first.find()? else {
+                self.set_aside_partial_copy(to, source);
                 return Ok(());
             };
-            if is.ino() == meta.ino() {
+            if first_meta.ino() == meta.ino() {
                 add(&self.report.links, 1);
                 return Ok(());
             }
@@ -63,17 +63,17 @@ impl Pass<'_> {
 
     /// Adds a note if a symbolic link leads outside the imported directories, because its target may not exist on the
     /// node that takes over in a failover.
-    fn leads_out(&self, link: &RootedPath, target: &Path) {
+    fn note_outside_link(&self, link: &RootedPath, target: &Path) {
         // The kernel provides these on every machine.
         const EVERYWHERE: [&str; 3] = ["/dev", "/proc", "/sys"];
-        let Ok(leads) = fs::canonicalize(link.path()) else {
+        let Ok(resolved) = fs::canonicalize(link.path()) else {
             return;
         };
         let is_here = [self.plan.source, self.plan.into]
             .iter()
-            .any(|tree| leads.starts_with(tree.path()));
-        let is_imported = (self.plan.others.iter().flat_map(fs::canonicalize)).any(|tree| leads.starts_with(tree));
-        if !is_here && !is_imported && !EVERYWHERE.iter().any(|tree| leads.starts_with(tree)) {
+            .any(|tree| resolved.starts_with(tree.path()));
+        let is_imported = (self.plan.others.iter().flat_map(fs::canonicalize)).any(|tree| resolved.starts_with(tree));
+        if !is_here && !is_imported && !EVERYWHERE.iter().any(|tree| resolved.starts_with(tree)) {
             let what = format!(
                 "points to {}, which is outside the import and must exist on the other nodes too",
                 escape::path(target)
@@ -83,15 +83,15 @@ impl Pass<'_> {
     }
 
     /// Imports anything but a directory, and adds the outcome to the report.
-    pub(super) fn file(&self, job: &Job) {
+    pub(super) fn import_file(&self, job: &Job) {
         let Job { from, to, meta } = job;
         self.progress.inode(from);
         let began_ms = wall_ms();
         let done = if meta.is_file() {
-            self.regular(job)
+            self.copy_regular_file(job)
         } else if meta.is_symlink() {
             self.symlink(from, to).map(|target| {
-                self.leads_out(from, &target);
+                self.note_outside_link(from, &target);
                 Some(meta.clone())
             })
         } else {
@@ -107,7 +107,7 @@ impl Pass<'_> {
                     },
                     1,
                 );
-                self.attributes(from, to, &state, began_ms);
+                self.copy_attributes(from, to, &state, began_ms);
             }
             Ok(None) => {}
             Err(Failure::Source(error)) if error.kind() == ErrorKind::NotFound => {
@@ -116,16 +116,16 @@ impl Pass<'_> {
             }
             Err(Failure::Source(error)) => {
                 self.report.problem(from, &format!("cannot be read: {error}"));
-                self.leave_out(to, meta);
+                self.set_aside_partial_copy(to, meta);
             }
             Err(Failure::Mount(error)) => {
-                self.refused(from, to, error);
-                self.leave_out(to, meta);
+                self.handle_target_error(from, to, error);
+                self.set_aside_partial_copy(to, meta);
             }
             Err(Failure::Differs) => {
                 let what = "the data read back differs from the data written; run `holdfast check`";
                 self.report.problem(to, what);
-                self.leave_out(to, meta);
+                self.set_aside_partial_copy(to, meta);
             }
         }
     }
@@ -135,7 +135,7 @@ impl Pass<'_> {
     /// No later pass will finish that copy, and a partial copy has the size of the whole file, so it must not keep its
     /// name. It is not deleted, because it may have the last bytes that could be read. A copy with the source's size
     /// and time stays as it is: the time is set last, so that copy is complete.
-    fn leave_out(&self, to: &RootedPath, source: &Metadata) {
+    fn set_aside_partial_copy(&self, to: &RootedPath, source: &Metadata) {
         let time = |meta: &Metadata| (meta.len(), meta.mtime(), meta.mtime_nsec());
         if !self.plan.accept
             || !to
@@ -166,7 +166,7 @@ impl Pass<'_> {
 
     /// Copies a regular file, unless its size and time show that the copy is current. Returns the metadata of the
     /// source as it was copied, or `None` if the source may still be changing.
-    fn regular(&self, job: &Job) -> Result<Option<Metadata>, Failure> {
+    fn copy_regular_file(&self, job: &Job) -> Result<Option<Metadata>, Failure> {
         let Job { from, to, meta } = job;
         let copy = Copy {
             from,
@@ -202,8 +202,10 @@ impl Pass<'_> {
 
     /// Gives the copy the source's attributes, and then its times. `state` is the source's metadata, and `began_ms` is
     /// when the work on this file began.
-    pub(super) fn attributes(&self, from: &RootedPath, to: &RootedPath, state: &Metadata, began_ms: i64) {
-        let Some(wanted) = self.wanted(from) else { return };
+    pub(super) fn copy_attributes(&self, from: &RootedPath, to: &RootedPath, state: &Metadata, began_ms: i64) {
+        let Some(wanted) = self.source_attributes(from) else {
+            return;
+        };
         let set = |node: Node| {
             attributes::set(&node, state, &wanted)?;
             // A recently written file gets its time only once the final pass has found that nothing writes any more,
@@ -215,16 +217,16 @@ impl Pass<'_> {
             }
             set_times(&node, state)
         };
-        if let Err(error) = node_like(to, state).and_then(set) {
+        if let Err(error) = open_same_kind(to, state).and_then(set) {
             self.attributes_failed(to, error);
         }
     }
 
     /// Sets the times that `copy_attributes` has postponed.
-    pub(super) fn recent_times(&self) {
+    pub(super) fn set_postponed_times(&self) {
         let recent = std::mem::take(&mut *self.recent.lock().unwrap_or_else(PoisonError::into_inner));
         for (to, state) in recent {
-            if let Err(error) = node_like(&to, &state).and_then(|node| set_times(&node, &state)) {
+            if let Err(error) = open_same_kind(&to, &state).and_then(|node| set_times(&node, &state)) {
                 self.attributes_failed(&to, error);
             }
         }
@@ -236,16 +238,16 @@ impl Pass<'_> {
                 self.report
                     .problem(to, &format!("cannot set its owner, mode, attributes or times: {error}"));
             }
-            _ => self.end(to, error),
+            _ => self.abort(to, error),
         }
     }
 
     /// Reads the source's extended attributes, and notes those that are not imported. Returns `None` after it has
     /// reported a failure.
-    fn wanted(&self, from: &RootedPath) -> Option<Attributes> {
+    fn source_attributes(&self, from: &RootedPath) -> Option<Attributes> {
         match from.node().and_then(|node| attributes::all(&node)) {
             Ok(all) => {
-                for name in all.keys().filter(|name| !is_kept(name)) {
+                for name in all.keys().filter(|name| !is_copied(name)) {
                     // Some attributes need no note: SELinux labels belong to the machine's policy, the markers are
                     // Holdfast's own, and XFS shows ACLs twice.
                     let own = [&b"trusted.holdfast."[..], b"trusted.SGI_"];
@@ -271,7 +273,7 @@ impl Pass<'_> {
 }
 
 /// Opens the copy. It fails if something of another type has taken its name.
-fn node_like(to: &RootedPath, state: &Metadata) -> io::Result<Node> {
+fn open_same_kind(to: &RootedPath, state: &Metadata) -> io::Result<Node> {
     let node = to.node()?;
     match same_kind(&node.metadata()?, state) {
         true => Ok(node),
@@ -300,7 +302,7 @@ impl Pass<'_> {
     /// Copies a symbolic link, and returns its target.
     fn symlink(&self, from: &RootedPath, to: &RootedPath) -> Result<PathBuf, Failure> {
         let target = from.read_link().map_err(Failure::Source)?;
-        if to.read_link().is_ok_and(|is| is == target) {
+        if to.read_link().is_ok_and(|existing| existing == target) {
             return Ok(target);
         }
         if let Some(meta) = to.find().map_err(Failure::Mount)? {

@@ -96,7 +96,7 @@ impl Import<'_> {
         volumes: &mut Vec<OsString>,
     ) -> anyhow::Result<Imported> {
         self.pass(others, observer, |_, found| {
-            volumes.extend(found.iter().map(|it| it.relative().into()));
+            volumes.extend(found.iter().map(|volume| volume.relative().into()));
             Ok(())
         })
     }
@@ -112,10 +112,10 @@ impl Import<'_> {
         let source = open_source(self.source)?;
         let mount = RootedPath::open_root(self.mount).map_err(|error| failed("opening", self.mount, error))?;
         let into = mount.join(relative_target(self.mount, self.into)?);
-        apart(&source.path(), &mount.path())?;
+        ensure_separate(&source.path(), &mount.path())?;
         // The report is created first, so that a wrong path fails before there are findings to lose.
         let file = self.report.map(create_report).transpose()?;
-        let (into, _held_until_the_end) = begin(&source, &into)?;
+        let (into, _target_lock) = prepare_target(&source, &into)?;
         let plan = pass::Plan {
             source: &source,
             into: &into,
@@ -131,7 +131,7 @@ impl Import<'_> {
             written.map_err(|source| failed("writing the report to", path, source))?;
         }
         if let Err(error) = outcome {
-            observer.note(&report.found(self.report));
+            observer.note(&report.findings(self.report));
             return Err(error);
         }
         let whole = report.is_whole(self.accept);
@@ -146,9 +146,9 @@ impl Import<'_> {
         Ok(Imported {
             is_whole: whole,
             has_problems: report.has_problems(),
-            findings: report.found(self.report),
-            lasting_findings: report.lasting(),
-            summary: report.text(self.last, self.accept, &source.path(), self.report),
+            findings: report.findings(self.report),
+            lasting_findings: report.lasting_findings(),
+            summary: report.summary(self.last, self.accept, &source.path(), self.report),
         })
     }
 }
@@ -160,11 +160,11 @@ pub fn unmark(into: &Path) -> Result<()> {
 
 pub(crate) fn unmark_with_volumes(into: &Path, volumes: &[OsString]) -> Result<()> {
     let into = &RootedPath::open_root(into).map_err(|error| failed("opening", into, error))?;
-    if mark(into)?.is_some() {
-        let is_marked = |it: &RootedPath| matches!(it.node().and_then(|node| node.attribute(VOLUME)), Ok(Some(_)));
+    if read_marker(into)?.is_some() {
+        let is_marked = |path: &RootedPath| matches!(path.node().and_then(|node| node.attribute(VOLUME)), Ok(Some(_)));
         finish(
             into,
-            &Vec::from_iter(volumes.iter().map(|it| into.join(it)).filter(is_marked)),
+            &Vec::from_iter(volumes.iter().map(|volume| into.join(volume)).filter(is_marked)),
         )?;
     }
     Ok(())
@@ -192,7 +192,7 @@ pub(crate) fn copy_tree(
     anyhow::ensure!(
         report.is_whole(false),
         "some files were not copied:\n{}",
-        report.found(None)
+        report.findings(None)
     );
     Ok(())
 }
@@ -224,7 +224,7 @@ pub(crate) fn copy_out(
             !report.has_problems()
         },
         "some files were not copied:\n{}",
-        report.found(None)
+        report.findings(None)
     );
     Ok(rustix::fs::syncfs(into.open_directory()?)?)
 }
@@ -249,7 +249,7 @@ fn create_report(path: &Path) -> Result<File> {
     created.map_err(|source| failed("creating the report", path, source))
 }
 
-fn mark(path: &RootedPath) -> Result<Option<Vec<u8>>> {
+fn read_marker(path: &RootedPath) -> Result<Option<Vec<u8>>> {
     let mark = path.node().and_then(|node| node.attribute(MARK));
     mark.map_err(|error| failed("reading the attributes of", &path.path(), error))
 }
@@ -257,12 +257,12 @@ fn mark(path: &RootedPath) -> Result<Option<Vec<u8>>> {
 /// Returns true if an import into this directory is unfinished.
 #[doc(hidden)]
 pub fn is_unfinished(directory: &Path) -> bool {
-    RootedPath::open_root(directory).is_ok_and(|it| matches!(mark(&it), Ok(Some(_))))
+    RootedPath::open_root(directory).is_ok_and(|root| matches!(read_marker(&root), Ok(Some(_))))
 }
 
 /// Creates and locks the target, and marks it as the import of this source. It refuses a target that has anything but
 /// an earlier pass from the same source. Returns the target, opened as a root, and its lock.
-fn begin(source: &RootedPath, target: &RootedPath) -> Result<(RootedPath, File)> {
+fn prepare_target(source: &RootedPath, target: &RootedPath) -> Result<(RootedPath, File)> {
     let into = &target.path();
     let refuse = |problem| Error::Path {
         path: into.to_owned(),
@@ -288,7 +288,7 @@ fn begin(source: &RootedPath, target: &RootedPath) -> Result<(RootedPath, File)>
         ));
     }
     for above in std::iter::successors(target.parent(), RootedPath::parent) {
-        if mark(&above)?.is_some() {
+        if read_marker(&above)?.is_some() {
             return Err(refuse(
                 "an import into a parent directory is unfinished and would delete these files; finish that import \
                  first",
@@ -308,17 +308,17 @@ fn begin(source: &RootedPath, target: &RootedPath) -> Result<(RootedPath, File)>
             .map(|other| other.is_none())
             .map_err(|error| failed("reading", &path.path(), error))
     };
-    let own = [
+    let own_marker = [
         source.path().as_os_str().as_encoded_bytes(),
         b"\0",
         top.ino().to_string().as_bytes(),
     ]
     .concat();
-    let (known, empty) = (mark(&root)?, is_empty(&root)?);
+    let (known, empty) = (read_marker(&root)?, is_empty(&root)?);
 
     // An import from this source is continued, unless the source looks unmounted: the pass would then delete all
     // copies.
-    if known.as_ref() == Some(&own) {
+    if known.as_ref() == Some(&own_marker) {
         if !empty && is_empty(source)? {
             return Err(Error::Path {
                 path: source.path(),
@@ -340,7 +340,7 @@ fn begin(source: &RootedPath, target: &RootedPath) -> Result<(RootedPath, File)>
             ),
         });
     }
-    let marked = root.node().and_then(|node| node.set_attribute(MARK, &own));
+    let marked = root.node().and_then(|node| node.set_attribute(MARK, &own_marker));
     marked.map_err(|error| failed("marking", into, error))?;
     Ok((root, held))
 }
@@ -364,9 +364,9 @@ fn finish(into: &RootedPath, volumes: &[RootedPath]) -> Result<()> {
 
 /// Makes everything that was imported durable. Syncing the top directory is enough, because all changes on the mount
 /// form one log.
-fn sync(into: &RootedPath, or_say: &'static str) -> Result<()> {
+fn sync(into: &RootedPath, failure_message: &'static str) -> Result<()> {
     let synced = into.open_directory().and_then(|directory| directory.sync_all());
-    synced.map_err(|source| failed(or_say, &into.path(), source))
+    synced.map_err(|source| failed(failure_message, &into.path(), source))
 }
 
 fn open_source(path: &Path) -> Result<RootedPath> {
@@ -392,7 +392,7 @@ fn relative_target<'a>(mount: &Path, into: &'a Path) -> Result<&'a Path> {
 }
 
 /// Fails if the source and the mount contain each other.
-fn apart(source: &Path, mount: &Path) -> Result<()> {
+fn ensure_separate(source: &Path, mount: &Path) -> Result<()> {
     if source.starts_with(mount) || mount.starts_with(source) {
         return Err(Error::Path {
             path: source.to_owned(),

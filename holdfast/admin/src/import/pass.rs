@@ -90,7 +90,7 @@ pub(super) struct Pass<'a> {
 /// later ones, because this waits for the clock of file times to advance.
 ///
 /// If the source's file system counts in seconds, changes in the same second count as earlier ones.
-fn begin() -> i64 {
+fn start_time_ms() -> i64 {
     let now_ms = wall_ms();
     after(TICK).recv().ok();
     now_ms
@@ -101,20 +101,20 @@ fn begin() -> i64 {
 pub(super) fn run(plan: &Plan<'_>, observer: &dyn Observer) -> anyhow::Result<(Report, anyhow::Result<()>)> {
     let top = plan.source.metadata();
     let top = top.with_context(|| format!("opening {}", escape::path(plan.source.path())))?;
-    let began_ms = begin();
+    let began_ms = start_time_ms();
     let (bytes, inodes) = measure(&plan.source.path(), observer)?;
     check_room(plan, bytes)?;
     let pass = Pass::new(plan, Progress::new(bytes, inodes, observer));
 
     // Walk the source on this thread, while the workers copy the files.
-    let (jobs, taken) = bounded(4 * WORKERS);
+    let (jobs, queue) = bounded(4 * WORKERS);
     let directories = thread::scope(|threads| {
         for _ in 0..WORKERS {
-            let taken = taken.clone();
+            let queue = queue.clone();
             let pass = &pass;
-            threads.spawn(move || pass.work(&taken));
+            threads.spawn(move || pass.work(&queue));
         }
-        drop(taken);
+        drop(queue);
         let walked = pass.walk(&jobs, top);
         drop(jobs);
         walked
@@ -125,9 +125,9 @@ pub(super) fn run(plan: &Plan<'_>, observer: &dyn Observer) -> anyhow::Result<(R
             pass.directory_attributes(from, to);
         }
         if plan.last && !pass.has_ended() {
-            pass.sweep(began_ms)?;
+            pass.report_changes_since(began_ms)?;
             if pass.report.is_whole(plan.accept) {
-                pass.recent_times();
+                pass.set_postponed_times();
             }
         }
         Ok(())
@@ -192,7 +192,10 @@ fn check_room(plan: &Plan<'_>, bytes: u64) -> anyhow::Result<()> {
         .with_context(|| format!("reading {into}"))?
         .next()
         .is_none();
-    let space = plan.into.open_directory().and_then(|it| Ok(rustix::fs::fstatvfs(it)?));
+    let space = plan
+        .into
+        .open_directory()
+        .and_then(|directory| Ok(rustix::fs::fstatvfs(directory)?));
     let space = space.with_context(|| format!("reading the free space of {into}"))?;
     let free = space.f_bavail * space.f_frsize;
     if empty && free < bytes {
@@ -211,7 +214,7 @@ pub(super) fn same_kind(one: &Metadata, other: &Metadata) -> bool {
 
 /// Fails if `to` is marked as the copy of a volume. The caller has found nothing mounted on its source, and would
 /// otherwise take the volume's files for deleted.
-fn keep_volume(to: &RootedPath) -> io::Result<()> {
+fn ensure_not_volume(to: &RootedPath) -> io::Result<()> {
     if to.node()?.attribute(VOLUME)?.is_none() {
         return Ok(());
     }
@@ -222,7 +225,7 @@ fn keep_volume(to: &RootedPath) -> io::Result<()> {
     )))
 }
 
-fn mounted(path: &RootedPath) -> io::Error {
+fn mount_point_error(path: &RootedPath) -> io::Error {
     io::Error::other(format!(
         "another file system is mounted on {}; unmount it",
         escape::path(path.path())
@@ -243,7 +246,7 @@ impl<'a> Pass<'a> {
 
 impl Pass<'_> {
     /// Ends the pass because of an error of the target that all other files would get too.
-    pub(super) fn end(&self, path: &RootedPath, error: impl Into<io::Error>) {
+    pub(super) fn abort(&self, path: &RootedPath, error: impl Into<io::Error>) {
         // Only the first error is kept.
         let _ = self.ended.set((path.path(), error.into()));
     }
@@ -253,12 +256,12 @@ impl Pass<'_> {
         if !there.is_dir() {
             return self.plan.spared.removal.unwrap_or(&RootedPath::remove_file)(path);
         }
-        keep_volume(path)?;
+        ensure_not_volume(path)?;
         for entry in path.entries()? {
             let inside = path.join(entry?.0);
             if let Some(meta) = inside.find()? {
                 if meta.dev() != there.dev() {
-                    return Err(mounted(&inside));
+                    return Err(mount_point_error(&inside));
                 }
                 self.remove(&inside, &meta)?;
             }
@@ -282,7 +285,7 @@ impl Pass<'_> {
         // The queue is drained even after a failure, because the walker may be waiting for room in it.
         for job in jobs {
             if !self.has_ended() {
-                self.file(&job);
+                self.import_file(&job);
             }
         }
     }
@@ -305,14 +308,14 @@ impl Pass<'_> {
         // one file system.
         let is_into_mount = rustix::fs::fstatfs(into.open_directory()?)?.f_type == libc::FUSE_SUPER_MAGIC;
         if let Err(error) = self.make_directory(into, &top) {
-            self.end(into, error);
+            self.abort(into, error);
         }
-        let mut ahead = vec![(self.plan.source.clone(), into.clone(), top)];
+        let mut pending = vec![(self.plan.source.clone(), into.clone(), top)];
         // The copy of the first name of each source inode that has hard links, by device and inode number.
         let mut first_names: HashMap<(u64, u64), RootedPath> = HashMap::new();
         // For each inode of the target that has hard links, the source inode whose copy it is. See `prune`.
         let mut claims = HashMap::new();
-        while let Some((from, to, listed)) = ahead.pop() {
+        while let Some((from, to, listed)) = pending.pop() {
             if self.has_ended() {
                 break;
             }
@@ -334,7 +337,7 @@ impl Pass<'_> {
                 }
             };
             if let Err(error) = self.prune(&to, &entries, own_device, &mut claims) {
-                self.end(&to, error);
+                self.abort(&to, error);
                 break;
             }
             for (name, meta) in entries {
@@ -345,17 +348,17 @@ impl Pass<'_> {
                 }
                 if meta.is_dir() {
                     if let Err(error) = self.make_directory(&to, &meta) {
-                        self.end(&to, error);
+                        self.abort(&to, error);
                         break;
                     }
-                    self.volume(&from, &to, meta.dev() != listed.dev())?;
-                    ahead.push((from, to, meta));
+                    self.track_volume(&from, &to, meta.dev() != listed.dev())?;
+                    pending.push((from, to, meta));
                     continue;
                 }
                 let linked = (meta.nlink() > 1).then(|| (meta.dev(), meta.ino()));
                 if let Some(first) = linked.and_then(|inode| first_names.get(&inode)) {
                     if let Err(error) = self.link(first, &to, &meta) {
-                        self.refused(&from, &to, error);
+                        self.handle_target_error(&from, &to, error);
                     }
                     self.progress.inode(&from);
                     continue;
@@ -363,7 +366,7 @@ impl Pass<'_> {
                 let job = Job { from, to, meta };
                 if let Some(inode) = linked {
                     // This file is not queued, because it must exist before its other names are linked to it.
-                    self.file(&job);
+                    self.import_file(&job);
                     first_names.insert(inode, job.to);
                 } else if jobs.send(job).is_err() {
                     break;
@@ -376,7 +379,7 @@ impl Pass<'_> {
 
     /// Marks the copy of a directory on which a volume is mounted. It fails if one was mounted there in an earlier pass
     /// and is not now, because all its files would seem to have been deleted.
-    fn volume(&self, from: &RootedPath, to: &RootedPath, is_mounted: bool) -> anyhow::Result<()> {
+    fn track_volume(&self, from: &RootedPath, to: &RootedPath, is_mounted: bool) -> anyhow::Result<()> {
         let context = || format!("marking {}", escape::path(to.path()));
         if is_mounted {
             self.report.note(
@@ -389,7 +392,7 @@ impl Pass<'_> {
                 .and_then(|node| node.set_attribute(VOLUME, b""))
                 .with_context(context);
         }
-        Ok(keep_volume(to)?)
+        Ok(ensure_not_volume(to)?)
     }
 
     /// Lists a directory of the source. An entry's metadata is `None` if it cannot be read. Returns `None` if another
@@ -400,8 +403,8 @@ impl Pass<'_> {
         listed: &Metadata,
     ) -> io::Result<Option<HashMap<OsString, Option<Metadata>>>> {
         let inside = directory.to_root()?;
-        let is = inside.metadata()?;
-        if (is.dev(), is.ino()) != (listed.dev(), listed.ino()) {
+        let current = inside.metadata()?;
+        if (current.dev(), current.ino()) != (listed.dev(), listed.ino()) {
             return Ok(None);
         }
         let mut found = HashMap::new();
@@ -429,9 +432,9 @@ impl Pass<'_> {
     }
 
     /// Reports everything in the source that has changed since the pass began, because its copy may be outdated.
-    fn sweep(&self, began_ms: i64) -> anyhow::Result<()> {
+    fn report_changes_since(&self, began_ms: i64) -> anyhow::Result<()> {
         let mut directories = vec![self.plan.source.clone()];
-        let look = |path: &RootedPath| {
+        let check_change_time = |path: &RootedPath| {
             let Ok(meta) = path.metadata() else { return };
             let seconds_ms = meta.ctime().saturating_mul(1000);
             let changed_ms = seconds_ms.saturating_add(meta.ctime_nsec() / 1_000_000);
@@ -445,13 +448,13 @@ impl Pass<'_> {
                 self.report.changing(path);
             }
         };
-        look(self.plan.source);
+        check_change_time(self.plan.source);
         while let Some(directory) = directories.pop() {
             // The walk has already reported a directory that cannot be read.
             for entry in directory.entries().into_iter().flatten() {
                 let (name, kind) = entry.with_context(|| format!("reading {}", escape::path(directory.path())))?;
                 let path = directory.join(name);
-                look(&path);
+                check_change_time(&path);
                 if kind.is_dir() {
                     directories.push(path);
                 }
@@ -480,7 +483,7 @@ impl Pass<'_> {
             }
             let Some(there) = path.find()? else { continue };
             if there.dev() != own_device {
-                return Err(mounted(&path));
+                return Err(mount_point_error(&path));
             }
             let set_aside = name.as_encoded_bytes().strip_suffix(INCOMPLETE.as_bytes());
             if set_aside.is_some_and(|of| wanted.contains_key(OsStr::from_bytes(of))) {
@@ -516,7 +519,7 @@ impl Pass<'_> {
             Ok(state) if !state.is_dir() => self.report.changing(from),
             Ok(state) => {
                 add(&self.report.directories, 1);
-                self.attributes(from, to, &state, wall_ms());
+                self.copy_attributes(from, to, &state, wall_ms());
             }
             Err(error) if error.kind() == ErrorKind::NotFound => self.report.changing(from),
             Err(error) => self
@@ -536,7 +539,7 @@ mod tests {
 
     /// An operator who stops the PBX and starts the final pass at once must not be told that something still writes.
     #[test]
-    fn what_changes_after_the_beginning_is_told_and_nothing_from_before() {
+    fn only_changes_after_the_start_of_a_pass_are_reported() {
         let source = tempfile::tempdir().unwrap();
         let root = RootedPath::open_root(source.path()).unwrap();
         let plan = Plan {
@@ -550,17 +553,17 @@ mod tests {
         };
         for round in 0..20 {
             fs::write(source.path().join("file"), format!("{round}")).unwrap();
-            let began_ms = begin();
+            let began_ms = start_time_ms();
             let before = Pass::new(&plan, Progress::new(0, 0, &crate::observer::Silent));
-            before.sweep(began_ms).unwrap();
+            before.report_changes_since(began_ms).unwrap();
             assert!(
                 before.report.is_whole(false),
                 "round {round}: {}",
-                before.report.found(None)
+                before.report.findings(None)
             );
             fs::write(source.path().join("file"), "later").unwrap();
             let after = Pass::new(&plan, Progress::new(0, 0, &crate::observer::Silent));
-            after.sweep(began_ms).unwrap();
+            after.report_changes_since(began_ms).unwrap();
             assert!(!after.report.is_whole(false), "round {round}");
         }
     }

@@ -95,7 +95,7 @@ impl Report {
     }
 
     /// Returns the counts, the findings and the advice on what to do next. `file` is the path of the report file.
-    pub(super) fn text(&self, last: bool, accept: bool, source: &Path, file: Option<&Path>) -> String {
+    pub(super) fn summary(&self, last: bool, accept: bool, source: &Path, file: Option<&Path>) -> String {
         let mut out = format!(
             "{}, {}, {} and {} imported; {} written, {} verified by hash, {} unchanged since an earlier pass, {} \
              removed\n",
@@ -112,7 +112,7 @@ impl Report {
             get(&self.unchanged),
             get(&self.removed),
         );
-        out.push_str(&self.found(file));
+        out.push_str(&self.findings(file));
         let (problems, changing) = (locked(&self.problems), locked(&self.changing));
         out.push_str(&match (last, problems.is_empty(), changing.is_empty()) {
             (true, true, true) => format!(
@@ -152,7 +152,7 @@ impl Report {
     }
 
     /// Returns the first problems and notes, which a further pass would find too.
-    pub(super) fn lasting(&self) -> String {
+    pub(super) fn lasting_findings(&self) -> String {
         let mut out = String::new();
         let (problems, notes) = (locked(&self.problems), locked(&self.notes));
         for (what, list) in [("not imported", &problems), ("note", &notes)] {
@@ -167,8 +167,8 @@ impl Report {
     }
 
     /// Returns the findings for the operator, including the changing files. They also apply to a pass that ended early.
-    pub(super) fn found(&self, file: Option<&Path>) -> String {
-        let mut out = self.lasting();
+    pub(super) fn findings(&self, file: Option<&Path>) -> String {
+        let mut out = self.lasting_findings();
         let changing = locked(&self.changing);
         if !changing.is_empty() {
             out.push_str(&format!(

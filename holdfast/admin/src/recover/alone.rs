@@ -28,8 +28,10 @@ pub(super) fn check(config: &Config) -> Result<String> {
         own.address
     );
     let interfaces = interfaces().context("listing the network interfaces")?;
-    let mut with_address = interfaces.iter().filter(|it| it.addresses.contains(&own.address));
-    if let Some(interface) = with_address.find(|it| !it.has_link) {
+    let mut with_address = interfaces
+        .iter()
+        .filter(|interface| interface.addresses.contains(&own.address));
+    if let Some(interface) = with_address.find(|interface| !interface.has_link) {
         bail!(
             "{} has no link, so this node cannot look for the other nodes, which may still be serving. Check its cable \
              and its switch port. Nothing was changed",
@@ -68,15 +70,20 @@ pub(super) fn remote_warning(config: &Config) -> String {
     let is_shared = |(address, prefix)| {
         [own, one, other]
             .iter()
-            .all(|it| same_network(address, prefix, it.address))
+            .all(|node| same_network(address, prefix, node.address))
     };
     // A node that cannot find its own network gets the warning too.
     let links = holdfast_system::interfaces::list().unwrap_or_default();
     let mut networks = links
         .into_iter()
-        .flat_map(|it| it.addresses.into_iter().zip(it.prefixes));
-    if networks.find(|it| it.0 == own.address).is_some_and(is_shared)
-        && config.vip.as_ref().is_none_or(|it| is_shared((it.address, it.prefix)))
+        .flat_map(|link| link.addresses.into_iter().zip(link.prefixes));
+    if networks
+        .find(|(address, _)| *address == own.address)
+        .is_some_and(is_shared)
+        && config
+            .vip
+            .as_ref()
+            .is_none_or(|vip| is_shared((vip.address, vip.prefix)))
     {
         return String::new();
     }

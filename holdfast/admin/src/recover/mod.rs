@@ -54,7 +54,7 @@ impl Recovery<'_> {
     pub fn continue_from_here(&self, force: bool, alone: bool) -> Result<()> {
         let config = self.config;
         let store = &config.store.path;
-        let _held_until_the_end = lock(store)?;
+        let _store_lock = lock(store)?;
         let warnings = if alone {
             alone::check(config)?
         } else {
@@ -62,7 +62,7 @@ impl Recovery<'_> {
         };
 
         // An interrupted recovery has been confirmed already, so it is finished without a question.
-        let was_interrupted = (force || alone) && self.go_on()?;
+        let was_interrupted = (force || alone) && self.finish_interrupted()?;
         if was_interrupted && !alone {
             self.dialogue.report(&next_steps(config, false))?;
             return Ok(());
@@ -146,7 +146,7 @@ impl Recovery<'_> {
     }
 
     /// Completes a recovery that was interrupted after its confirmation. Returns false if there is none.
-    fn go_on(&self) -> Result<bool> {
+    fn finish_interrupted(&self) -> Result<bool> {
         let (config, store) = (self.config, &self.config.store.path);
         let disk =
             RealDisk::open(store).with_context(|| format!("opening the store directory {}", escape::path(store)))?;

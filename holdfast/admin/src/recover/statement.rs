@@ -169,8 +169,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_says_what_the_node_lacked_when_it_last_heard_a_leader() {
-        let said = |leader: &str, lacked| {
+    fn the_statement_says_what_the_node_lacked_when_it_last_heard_a_leader() {
+        let describe = |leader: &str, lacked| {
             let heard = LastHeard {
                 leader: leader.into(),
                 unix_ms: 1_700_000_000_000,
@@ -178,8 +178,8 @@ mod tests {
             };
             describe_last_heard("n1", Some(heard))
         };
-        assert!(said("n1", 0).starts_with("n1 was the leader until"));
-        assert!(said("n2", 0).contains("n1 was up to date then"));
-        assert!(said("n2", 3 << 20).contains("n1 was 3.0 MiB behind then"));
+        assert!(describe("n1", 0).starts_with("n1 was the leader until"));
+        assert!(describe("n2", 0).contains("n1 was up to date then"));
+        assert!(describe("n2", 3 << 20).contains("n1 was 3.0 MiB behind then"));
     }
 }

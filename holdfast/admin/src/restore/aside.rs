@@ -22,7 +22,8 @@ pub fn open(mount: &RootedPath) -> io::Result<Option<RootedPath>> {
     };
     let is_private = |top: &RootedPath| {
         let own = rustix::process::geteuid().as_raw();
-        top.metadata().is_ok_and(|it| it.uid() == own && it.mode() & 0o077 == 0)
+        top.metadata()
+            .is_ok_and(|found| found.uid() == own && found.mode() & 0o077 == 0)
     };
     match top {
         Ok(top) if is_private(&top) => Ok(Some(top)),

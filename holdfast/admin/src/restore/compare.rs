@@ -50,9 +50,12 @@ impl Rules {
     /// all other files.
     pub fn new(classes: &Classes, keeps_newer: bool, selection: Selection) -> Self {
         // A directory that was renamed to a configured path keeps its old class, so the configuration counts too.
-        let configured = classes.configured.iter().map(|it| (&it.path, &it.class));
+        let configured = classes
+            .configured
+            .iter()
+            .map(|configured| (&configured.path, &configured.class));
         let mut kinds = BTreeMap::new();
-        for (path, class) in configured.chain(classes.given.iter().map(|it| (&it.path, &it.class))) {
+        for (path, class) in configured.chain(classes.given.iter().map(|given| (&given.path, &given.class))) {
             let kind = kinds.entry(path.clone()).or_insert(Kind::Plain);
             match class.as_str() {
                 "recordings" if keeps_newer => *kind = Kind::Recordings,
@@ -214,7 +217,7 @@ impl Comparison<'_> {
         scope: Scope<'_>,
         plan: &mut Plan,
     ) -> Option<Action> {
-        let (saved_file, live_file) = (saved.filter(|it| !it.is_dir()), live.filter(|it| !it.is_dir()));
+        let (saved_file, live_file) = (saved.filter(|meta| !meta.is_dir()), live.filter(|meta| !meta.is_dir()));
         let action = match live_file {
             None => saved_file.map(|_| Action::Add)?,
             Some(live) => {

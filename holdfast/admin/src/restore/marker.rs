@@ -55,7 +55,7 @@ impl Marker {
             Ok(mount
                 .node()?
                 .attribute(RESTORE_MARKER)?
-                .map(|it| serde_json::from_slice(&it))
+                .map(|json| serde_json::from_slice(&json))
                 .transpose()?)
         };
         parse().map_err(|error: anyhow::Error| error.context(format!("reading the mount's attribute {RESTORE_MARKER}")))
@@ -82,16 +82,19 @@ pub fn active_here(cluster: &ClusterStatus) -> Result<&NodeStatus> {
     let heard = cluster
         .nodes
         .iter()
-        .filter(|it| !it.removed && it.last_heard_unix_ms > 0);
-    let mut nodes = heard.filter_map(|it| it.status.as_ref());
+        .filter(|node| !node.removed && node.last_heard_unix_ms > 0);
+    let mut nodes = heard.filter_map(|node| node.status.as_ref());
     // A node that is being resynced is exempt, because its status lacks most fields.
-    if let Some(older) = nodes.clone().find(|it| !it.guards_restores && it.copy.is_none()) {
+    if let Some(older) = nodes
+        .clone()
+        .find(|status| !status.guards_restores && status.copy.is_none())
+    {
         bail!(
             "{} runs an older release, which could start the PBX during a restore; upgrade it first",
             older.name
         );
     }
-    let own = nodes.find(|it| it.name == cluster.asked && it.writable);
+    let own = nodes.find(|status| status.name == cluster.asked && status.writable);
     own.with_context(|| match cluster.active.as_str() {
         "" => "this command needs an active node, and there is none; see `holdfast status`".into(),
         active => format!("this command must run on the active node; run it on {active}"),

@@ -63,8 +63,11 @@ impl Plan {
     /// Returns true if the restore writes logs or recordings. A nearly full mount refuses those before other files,
     /// once its free space is below their *floor*.
     pub fn writes_above_floor(&self, classes: &Classes) -> bool {
-        let configured = classes.configured.iter().map(|it| (&it.path, &it.class));
-        let all = configured.chain(classes.given.iter().map(|it| (&it.path, &it.class)));
+        let configured = classes
+            .configured
+            .iter()
+            .map(|configured| (&configured.path, &configured.class));
+        let all = configured.chain(classes.given.iter().map(|given| (&given.path, &given.class)));
         let limited = Vec::from_iter(all.filter(|(_, class)| ["logs", "recordings"].contains(&class.as_str())));
         self.steps.iter().any(|(action, path)| {
             let path = PathBuf::from(escape::path(path));
