@@ -61,7 +61,8 @@ impl Authority {
                 source,
             })
         };
-        let (certificate, key) = (read("ca.pem")?, read("ca.key")?);
+        let certificate = read("ca.pem")?;
+        let key = read("ca.key")?;
         let wrong = |name: &str, what: &str, error: rcgen::Error| Error::Plan {
             key: "--ca".to_owned(),
             problem: format!("expected {what}"),

@@ -64,7 +64,11 @@ pub fn apply_below(top: &Path, class: &str, own: &HashSet<u64>, observer: &dyn O
             let path = directory.join(entry.map_err(failed)?.0);
             let apply = |node: Node| match node.metadata()? {
                 found if found.is_dir() && own.contains(&found.ino()) => Ok(0),
-                found if found.is_dir() => change(&node, None).map(|()| directories.push(path.clone())).map(|()| 1),
+                found if found.is_dir() => {
+                    change(&node, None)?;
+                    directories.push(path.clone());
+                    Ok(1)
+                }
                 // A file keeps the class of the directory in which it was created, which may be another one, so its
                 // class is set explicitly.
                 _ => change(&node, Some(class)).map(|()| 1),

@@ -14,7 +14,8 @@ const LOCKS: &str = "/run/holdfast-locks";
 
 /// Locks the directory until the returned file is closed. Returns `None` if another process has the lock.
 pub(crate) fn take(directory: &RootedPath) -> io::Result<Option<File>> {
-    let (locks, found) = (RootedPath::anywhere(LOCKS.as_ref())?, directory.metadata()?);
+    let locks = RootedPath::anywhere(LOCKS.as_ref())?;
+    let found = directory.metadata()?;
     locks.create_directory()?;
     let file = locks
         .join(format!("{}-{}", found.dev(), found.ino()))

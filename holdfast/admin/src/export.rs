@@ -56,7 +56,8 @@ pub fn run(config: &holdfast_config::Config, out: &Path, observer: &dyn Observer
         Found::Kept(kept) => Content::kept(*kept, observer),
         Found::WithoutLog(content, at) => Content::without_log(content, at),
     };
-    let (from, to) = (escape::path(store), escape::path(out));
+    let from = escape::path(store);
+    let to = escape::path(out);
     observer.note(&if is_mixture {
         format!(
             "exporting {from} to {to}. WARNING: this is not a consistent state. It mixes data of different times, files \

@@ -41,7 +41,8 @@ pub async fn wait(
     deadline: Option<Duration>,
     say: Show<'_>,
 ) -> Result<()> {
-    let (daemon, mut shown) = (Daemon::connect(socket.to_owned()).await?, String::new());
+    let daemon = Daemon::connect(socket.to_owned()).await?;
+    let mut shown = String::new();
     let polled = poll(&daemon, command, interrupts, &mut shown, say);
     let waited = tokio::time::timeout(deadline.unwrap_or(Duration::MAX), polled).await;
     waited.unwrap_or_else(|_| Err(cancelled(format!("the deadline has passed ({shown})"))))
@@ -79,7 +80,9 @@ async fn poll(
     shown: &mut String,
     say: Show<'_>,
 ) -> Result<()> {
-    let (mut first_active, mut announced, mut revision) = (None, None, None);
+    let mut first_active = None;
+    let mut announced = None;
+    let mut revision = None;
     loop {
         let status = daemon.cluster().await?;
         let cluster = Cluster::of(&status);

@@ -117,7 +117,8 @@ const EQUIP_PAUSE: std::time::Duration = std::time::Duration::from_secs(3);
 /// If this server `is_new`, its own files are replaced. It then also retries for longer, until the active node's
 /// firewall admits its address.
 pub fn equip(config: &Config, is_new: bool) -> Vec<String> {
-    let (nodes, mut outcome) = (Nodes(config), Ok(Vec::new()));
+    let nodes = Nodes(config);
+    let mut outcome = Ok(Vec::new());
     // The two peers are asked in turn which node is active. Without any unit there is nothing to fetch.
     let peers = (0..3).filter(|node| *node != config.this && !config.own_units().is_empty());
     for (attempt, asked) in peers.cycle().take(if is_new { EQUIP_ATTEMPTS } else { 2 }).enumerate() {

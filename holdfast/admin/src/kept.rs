@@ -21,7 +21,8 @@ pub(crate) fn open(store: &Path, disk: RealDisk, identity: Identity) -> Result<O
 
 /// Returns a clause that says where the state ends and how old it is.
 pub(crate) fn describe(record: &KeptRecord) -> String {
-    let (clock, changed_unix_s) = (Clock::read(), record.changed_unix_s);
+    let clock = Clock::read();
+    let changed_unix_s = record.changed_unix_s;
     format!(
         "ends at log entry {}, and its last change was at {} by the active node's clock, {} ago",
         record.last,

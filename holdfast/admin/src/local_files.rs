@@ -107,8 +107,9 @@ impl LocalFiles<'_> {
             } else {
                 (like.mode & 0o007) << 3
             };
-            (like.uid, like.gid, like.mode) =
-                (old.uid(), old.gid(), old.mode() & (0o700 | group | (like.mode & 0o007)));
+            like.uid = old.uid();
+            like.gid = old.gid();
+            like.mode = old.mode() & (0o700 | group | (like.mode & 0o007));
         }
         let mut file = new.create_new()?;
         self.fetch(change, &mut file).await?;
@@ -127,7 +128,8 @@ fn keep(file: &RootedPath, copy: &RootedPath) -> io::Result<()> {
     if found.is_symlink() {
         copy.create_symlink(&file.read_link()?)?;
     } else {
-        let (mut from, mut to) = (file.open_file(OFlags::RDONLY)?, copy.create_new()?);
+        let mut from = file.open_file(OFlags::RDONLY)?;
+        let mut to = copy.create_new()?;
         io::copy(&mut from, &mut to)?;
         to.sync_all()?;
     }

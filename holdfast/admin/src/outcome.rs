@@ -233,14 +233,8 @@ pub(crate) fn service(cluster: &Cluster<'_>) -> State {
         "" => format!("unit {} {}", unit.name, unit.state),
         detail => format!("unit {} {} ({detail})", unit.name, unit.state),
     };
-    let units = Vec::from_iter(
-        agent
-            .units
-            .iter()
-            .filter(|unit| unit.state() != UnitState::Healthy)
-            .map(describe),
-    )
-    .join(", ");
+    let unhealthy = agent.units.iter().filter(|unit| unit.state() != UnitState::Healthy);
+    let units = unhealthy.map(describe).collect::<Vec<_>>().join(", ");
     if let Some(why) = kept_down(agent).filter(|_| agent.vip_held || cluster.status.vip.is_empty()) {
         State::Settled(format!(
             "The PBX does not serve on {name}: {why}. See `holdfast status`."
@@ -305,7 +299,8 @@ pub(crate) fn every_node_ready(cluster: &Cluster<'_>) -> State {
 /// active node is ready if it serves.
 pub fn readiness(cluster: &Cluster<'_>, name: &str) -> State {
     let Some(node) = cluster.nodes.iter().find(|node| node.name == name) else {
-        let names = Vec::from_iter(cluster.nodes.iter().map(|node| node.name)).join(", ");
+        let names: Vec<_> = cluster.nodes.iter().map(|node| node.name).collect();
+        let names = names.join(", ");
         return State::Failed(format!("there is no node {name:?}; the nodes are {names}"));
     };
     if name == cluster.status.active {

@@ -44,7 +44,8 @@ pub fn is_working(cluster: &Cluster<'_>) -> bool {
 /// Returns the status once the active node has checked its software again, so that it shows an update that has only just
 /// ended. There is no wait unless the PBX works.
 pub async fn surveyed_status(daemon: &Daemon) -> Result<ClusterStatus> {
-    let (began, mut asked_unix_ms) = (Stopwatch::start(), None);
+    let began = Stopwatch::start();
+    let mut asked_unix_ms = None;
     loop {
         let status = daemon.cluster().await?;
         let is_stale = Cluster::of(&status).active().is_some_and(|node| {
@@ -80,7 +81,8 @@ pub async fn settled_status(config: &Config) -> anyhow::Result<ClusterStatus> {
 
 /// Returns why a healthy unit would not start again after a stop.
 pub fn obstacle_to_start_of(cluster: &Cluster<'_>, unit: &str) -> Option<String> {
-    let (node, agent) = (cluster.active()?.name, agent(cluster)?);
+    let node = cluster.active()?.name;
+    let agent = agent(cluster)?;
     (agent.units.iter()).find(|status| status.name == unit && status.state() == UnitState::Healthy)?;
     let prevents_start =
         |notice: &&Notice| notice.subject == unit && PREVENTS_START.iter().any(|finding| notice.id == finding.kind());
@@ -92,10 +94,8 @@ pub fn obstacle_to_start_of(cluster: &Cluster<'_>, unit: &str) -> Option<String>
 
 /// Returns why a working PBX would not start again after a stop.
 pub fn obstacle_to_start(cluster: &Cluster<'_>) -> Option<String> {
-    let (node, agent) = (
-        cluster.active()?.name,
-        agent(cluster).filter(|agent| is_healthy(agent))?,
-    );
+    let node = cluster.active()?.name;
+    let agent = agent(cluster).filter(|agent| is_healthy(agent))?;
     let findings = Findings::from_bits(agent.findings?);
     let finding = PREVENTS_START.into_iter().find(|finding| findings.contains(*finding))?;
     let why = match agent.notices.iter().find(|notice| notice.id == finding.kind()) {

@@ -37,7 +37,8 @@ pub(super) fn hash_file(path: &RootedPath) -> Result<blake3::Hash> {
 
 /// Returns a digest of the content and the attributes, without the name.
 pub(super) fn fingerprint(path: &RootedPath) -> Result<u128> {
-    let (found, extended) = (path.metadata()?, attributes::all(&path.node()?)?);
+    let found = path.metadata()?;
+    let extended = attributes::all(&path.node()?)?;
     let hash = found.is_file().then(|| hash_file(path)).transpose()?;
     let target = found.is_symlink().then(|| path.read_link()).transpose()?;
     let modified = (!found.is_dir()).then(|| (found.mtime(), found.mtime_nsec()));
@@ -64,25 +65,23 @@ fn content_digest(path: &RootedPath) -> Result<u128> {
 /// Returns a path's contribution to `Checksums::stamps`.
 fn stamp_digest(path: &RootedPath) -> Result<u128> {
     let found = path.metadata()?;
-    Ok(digest(
-        format!(
-            "{:?}",
-            (
-                path.relative(),
-                found.ino(),
-                found.len(),
-                found.ctime(),
-                found.ctime_nsec()
-            )
-        )
-        .as_bytes(),
-    ))
+    let stamp = (
+        path.relative(),
+        found.ino(),
+        found.len(),
+        found.ctime(),
+        found.ctime_nsec(),
+    );
+    Ok(digest(format!("{stamp:?}").as_bytes()))
 }
 
 /// Returns the XOR of the digests of the top directory and of everything below it.
 fn xor_of_digests(files: &RootedPath, each: fn(&RootedPath) -> Result<u128>) -> Result<u128> {
     let mut sum = each(files)?;
-    walk(files, |path, _| each(path).map(|digest| sum ^= digest).map(|()| true))?;
+    walk(files, |path, _| {
+        sum ^= each(path)?;
+        Ok(true)
+    })?;
     Ok(sum)
 }
 

@@ -100,7 +100,8 @@ async fn read_records(
         Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(Ok(())),
         answer => answer?.into_inner(),
     };
-    let (mut count, mut outcome) = (0, Ok(()));
+    let mut count = 0;
+    let mut outcome = Ok(());
     while count < limit
         && outcome.is_ok()
         && let Some(piece) = pieces.message().await?
@@ -180,7 +181,8 @@ impl<'a> Filter<'a> {
 
     /// Like `new`, but uses the list that an earlier call of `new` has left in `work`.
     pub(crate) fn reopen(download: &'a RootedPath, work: &'a RootedPath, backup_unix_ms: u64) -> Result<Self> {
-        let (mut files, mut identities) = (HashMap::new(), HashMap::<u128, Vec<u128>>::new());
+        let mut files = HashMap::new();
+        let mut identities = HashMap::<u128, Vec<u128>>::new();
         for_each_file(download, |digest, path| {
             let found = path.metadata()?;
             let file = Attributes {
@@ -215,13 +217,8 @@ impl<'a> Filter<'a> {
     /// Marks the files that a record covers for removal. The record's digest is that of an identity or of a path, so
     /// both are tried.
     fn mark_covered(&mut self, deletion: Deletion) {
-        for path in self
-            .identities
-            .get(&deletion.path)
-            .into_iter()
-            .flatten()
-            .chain([&deletion.path])
-        {
+        let paths_of_identity = self.identities.get(&deletion.path).into_iter().flatten();
+        for path in paths_of_identity.chain([&deletion.path]) {
             if self
                 .files
                 .get(path)
@@ -318,7 +315,7 @@ impl<'a> Filter<'a> {
         let read = block_on(async {
             anyhow::Ok(
                 deletions::archived(&*holdfast_recordings::store::open(&archive)?, |deletion| {
-                    self.mark_covered(deletion)
+                    self.mark_covered(deletion);
                 })
                 .await?,
             )

@@ -40,7 +40,8 @@ impl Survey {
         let Ok(path) = Path::new(&entry.path).strip_prefix(format!("/{SNAPSHOT}")) else {
             return;
         };
-        let (selection, name) = (&rules.selection, path.display().to_string());
+        let selection = &rules.selection;
+        let name = path.display().to_string();
         if selection.only.contains(&name) || selection.except.contains(&name) {
             self.found.insert(name.clone());
         }
@@ -103,7 +104,8 @@ pub(super) fn ensure_whole(repository: &Repository, backup: &Backup, mut each: i
             escape::printable(tree)
         );
     }
-    let (top, mut found) = (format!("/{SNAPSHOT}/"), 0);
+    let top = format!("/{SNAPSHOT}/");
+    let mut found = 0;
     repository.walk(backup, None, |entry| {
         found += u64::from(entry.path.starts_with(&top));
         each(entry);
@@ -142,7 +144,8 @@ pub(super) fn download_with_empty(
     work: &RootedPath,
     observer: &dyn Observer,
 ) -> Result<RootedPath> {
-    let (selection, mut survey) = (&rules.selection, Survey::default());
+    let selection = &rules.selection;
+    let mut survey = Survey::default();
     ensure_whole(repository, backup, |entry| survey.add(&entry, rules))?;
     ensure!(
         !(selection.is_everything() && survey.tops.is_empty()),
@@ -229,12 +232,9 @@ fn fetch(
                 .arg(partial.path_for_child())
                 .output_to(Output::Discarded);
             // The server's settings are left out, so that damage in them does not make the download of the data fail.
-            restore.args(
-                selection
-                    .only
-                    .is_empty()
-                    .then(|| format!("--exclude=/{}", site::DIRECTORY)),
-            );
+            if selection.only.is_empty() {
+                restore.arg(format!("--exclude=/{}", site::DIRECTORY));
+            }
             repository.finish(restore.args(paths.iter().flat_map(|path| [option.to_owned(), pattern(path)])))
         };
         // If the backup has extended attributes that may not fit here, try once more without the users' ones.

@@ -86,7 +86,8 @@ impl History {
 
 /// Records that the operator has chosen this repository in place of the present one.
 pub(crate) fn note_setup(repository: &Repository, socket: &Path) -> Result<()> {
-    let (records, id) = (Records::of_timer(socket), repository.id()?);
+    let records = Records::of_timer(socket);
+    let id = repository.id()?;
     let mut history: History = records.read()?;
     history.replaced.insert(0, history.repository.clone());
     history

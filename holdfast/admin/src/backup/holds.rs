@@ -52,9 +52,10 @@ pub(super) fn write(directory: &RootedPath, config: &Config) -> Result<()> {
         Ok(Some(list))
     };
     let list = block_on(Nodes(config).ask_active(request))?;
-    list.map_or(Ok(()), |list| {
-        write_list(directory, LIST, |file| Ok(file.write_all(&list)?))
-    })
+    match list {
+        Some(list) => write_list(directory, LIST, |file| Ok(file.write_all(&list)?)),
+        None => Ok(()),
+    }
 }
 
 /// Reads the list of a backup. It fails if the backup has none although its cluster may have had holds.
@@ -106,7 +107,8 @@ impl Holds {
         let line =
             |hold: &CarriedHold| format!("  {}: {}", escape::escape(&hold.path), escape::printable(&hold.reason));
         let lines = BTreeSet::from_iter(self.0.holds.iter().map(line));
-        let (count, most) = (lines.len(), if verbose { usize::MAX } else { SHOWN_MAX });
+        let count = lines.len();
+        let most = if verbose { usize::MAX } else { SHOWN_MAX };
         let heading = (count > 0).then(|| {
             format!(
                 "The backups have a legal hold on {}:",
@@ -128,7 +130,8 @@ impl Holds {
     /// time of the backup: an archive with a copy from before then can supply missing holds. With 0, no archive counts.
     pub(crate) fn apply(self, socket: &Path, files: &RootedPath, archive_unix_ms: Option<u64>) -> Result<bool> {
         // Send only the times that can belong to a downloaded file.
-        let (mut list, mut modified) = (self.0, HashSet::new());
+        let mut list = self.0;
+        let mut modified = HashSet::new();
         walk(files, |path, _| {
             let found = path.metadata()?;
             modified.insert((found.mtime(), found.mtime_nsec()));
@@ -152,7 +155,8 @@ impl Holds {
             return Ok(false);
         }
         block_on(async {
-            let (daemon, mut expiry_waits) = (Daemon::connect(socket.to_owned()).await?, false);
+            let daemon = Daemon::connect(socket.to_owned()).await?;
+            let mut expiry_waits = false;
             let mut parts = carried::split(&list).peekable();
             while let Some(part) = parts.next() {
                 let request = ImportRequest {

@@ -89,7 +89,8 @@ impl LeftOut {
     }
 
     fn describe(&self) -> String {
-        let (levels, directory) = (self.levels(), escape::path(&self.directory));
+        let levels = self.levels();
+        let directory = escape::path(&self.directory);
         format!("what is {levels} or more levels below ./{directory}, where a path is too long to be restored")
     }
 }
@@ -108,7 +109,8 @@ pub(super) struct Inventory {
 
 impl Inventory {
     pub(super) fn of(snapshot: &RootedPath) -> Result<Self> {
-        let (mut links, mut file_with_large_attributes) = (BTreeSet::new(), None);
+        let mut links = BTreeSet::new();
+        let mut file_with_large_attributes = None;
         let mut count = |is_left_out: &mut dyn FnMut(&Path) -> bool| {
             let mut entries = 0;
             walk(snapshot, |path, kind| {

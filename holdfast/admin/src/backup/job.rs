@@ -74,19 +74,17 @@ impl Job<'_> {
     /// Backs the snapshot up, and returns the backup as the repository lists it. `settings` is the path of the job's
     /// `backup.env`.
     pub fn run(&self, socket: &Path, settings: &Path) -> Result<Backup> {
-        let (repository, records) = (self.repository, Records::new(socket, self.repository, settings));
+        let repository = self.repository;
+        let records = Records::new(socket, self.repository, settings);
 
         // Write the server's settings for the backup, and leave out what restic could not restore.
         let site = SiteFiles::write(self.source.path, socket, self.observer)
             .context("describing the server for the backup")?;
         let inventory = Inventory::of(&RootedPath::open_root(self.source.path)?).context("reading the snapshot")?;
         let mut arguments = vec![site.argument().into()];
-        arguments.extend(
-            inventory
-                .file_with_large_attributes
-                .is_some()
-                .then(|| format!("--tag={LARGE_ATTRIBUTES}").into()),
-        );
+        if inventory.file_with_large_attributes.is_some() {
+            arguments.push(format!("--tag={LARGE_ATTRIBUTES}").into());
+        }
         for pattern in inventory.patterns() {
             arguments.push(self.exclusion(pattern)?);
         }
@@ -95,7 +93,8 @@ impl Job<'_> {
         }
 
         // Choose between the two ways of tagging, and make the backup.
-        let (id, history) = (repository.id()?, records.read::<History>()?);
+        let id = repository.id()?;
+        let history = records.read::<History>()?;
         let was_append_only = records.read::<AppendOnly>()?.0.as_ref() == Some(&id);
         // Newer restic releases cannot change a tag while any lock exists, and a dead node's lock lasts half an hour.
         let can_retag = !was_append_only && repository.list("locks")?.is_empty();
@@ -123,7 +122,8 @@ impl Job<'_> {
                 .map(|name| format!(" Give it `--keep-tag {KEEP}{name}`, or this backup expires there."));
             self.observer.note(&format!(
                 "The repository is append-only, so its server must do the pruning, with `restic forget --prune --tag {COMPLETE},{FILE_SYSTEM}{}`.{}",
- self.source.file_system_created_ns,                kept.unwrap_or_default()
+                self.source.file_system_created_ns,
+                kept.unwrap_or_default()
             ));
         }
 
@@ -159,7 +159,8 @@ impl Job<'_> {
         entries: Option<u64>,
         last_number: u64,
     ) -> Result<(Backup, Vec<Backup>)> {
-        let (repository, source) = (self.repository, self.source);
+        let repository = self.repository;
+        let source = self.source;
         locks::wait(repository, Need::SharedAccess, self.observer)?;
         let before = repository.all(source.cluster)?;
 

@@ -70,7 +70,8 @@ pub(super) enum Need {
 /// Waits until the need is met, for up to an hour. It returns `Ok` even after that, and the next restic command then
 /// reports the lock.
 pub(super) fn wait(repository: &Repository, need: Need, observer: &dyn Observer) -> Result<()> {
-    let (host, mut locks) = (rustix::system::uname(), BTreeMap::new());
+    let host = rustix::system::uname();
+    let mut locks = BTreeMap::new();
     for pauses in 0..PAUSES_MAX {
         let knows_all_locks = refresh(repository, &mut locks)?;
         let verdict = decide(locks.values(), &host.nodename().to_string_lossy(), now());
@@ -91,7 +92,9 @@ pub(super) fn wait(repository: &Repository, need: Need, observer: &dyn Observer)
             observer.note(&format!("Waiting for the lock that {hosts} has in the repository."));
         }
         let _ = crossbeam_channel::after(PAUSE).recv();
-        locks.values_mut().for_each(|lock| lock.watched += 1);
+        for lock in locks.values_mut() {
+            lock.watched += 1;
+        }
     }
     Ok(())
 }

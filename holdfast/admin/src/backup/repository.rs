@@ -103,12 +103,10 @@ impl Repository {
     /// Opens the repository that the environment names, or otherwise the one in the file with the job's settings.
     pub fn open(settings: &Path) -> Result<Self> {
         let has_location = |repository: &Self| LOCATIONS.iter().any(|name| !repository.words(name).is_empty());
-        let (mut repository, shown) = (
-            Self {
-                environment: env::vars_os().collect(),
-            },
-            escape::path(settings),
-        );
+        let mut repository = Self {
+            environment: env::vars_os().collect(),
+        };
+        let shown = escape::path(settings);
         if !has_location(&repository) {
             let unreadable =
                 || format!("RESTIC_REPOSITORY is not set, and {shown} cannot be read (see docs/backup.md)");
@@ -261,7 +259,8 @@ impl Repository {
 
     /// Calls `each` for the entries of a backup, or only for those directly in `directory`.
     pub(super) fn walk(&self, backup: &Backup, directory: Option<&str>, mut each: impl FnMut(Entry)) -> Result<()> {
-        let (mut is_first, mut read) = (true, Ok(()));
+        let mut is_first = true;
+        let mut read = Ok(());
         let mut program = self.reader(&["ls", "--json", &backup.id]);
         let ended = program.args(directory).output_to(ANSWER).capture_lines(|line| {
             if !std::mem::take(&mut is_first) && read.is_ok() {
@@ -284,9 +283,9 @@ impl Repository {
                 .filter(|backup| backup.has(INCOMPLETE) || backup.has(&backup.tree_tag()))
                 .filter_map(|backup| backup.original.clone()),
         );
-        backups
-            .iter_mut()
-            .for_each(|backup| backup.is_withdrawn = withdrawn.contains(&backup.id));
+        for backup in &mut backups {
+            backup.is_withdrawn = withdrawn.contains(&backup.id);
+        }
         Ok(backups)
     }
 

@@ -44,7 +44,8 @@ pub(crate) struct Site {
 
 /// Returns the restic command that prints a file of the backup's site directory, or `None` if there is no such file.
 pub(super) fn dump(repository: &Repository, backup: &Backup, name: &str) -> Result<Option<holdfast_system::Program>> {
-    let (path, mut exists) = (format!("/{DIRECTORY}/{name}"), false);
+    let path = format!("/{DIRECTORY}/{name}");
+    let mut exists = false;
     repository.walk(backup, Some(&format!("/{DIRECTORY}")), |entry| {
         exists |= entry.path == path;
     })?;
@@ -72,12 +73,10 @@ impl Site {
     /// Describes this server from the daemon's status and the configuration.
     async fn gather(socket: &Path) -> Result<Self> {
         let daemon = Daemon::connect(socket.to_owned()).await?;
-        let (status, classes) = (
-            daemon.cluster().await?,
-            daemon
-                .answer(ANSWER_WITHIN, daemon.client().list_classes(ListClassesRequest {}))
-                .await?,
-        );
+        let status = daemon.cluster().await?;
+        let classes = daemon
+            .answer(ANSWER_WITHIN, daemon.client().list_classes(ListClassesRequest {}))
+            .await?;
         let cluster = Cluster::of(&status);
         let own = &cluster.asked().context("the daemon does not describe itself")?.status;
         let all = classes
@@ -96,7 +95,8 @@ impl Site {
         };
 
         // List what the PBX needs: its addresses, its directories, the software of each unit, and its accounts.
-        let (config, needs) = (site.config()?, &mut site.needs);
+        let config = site.config()?;
+        let needs = &mut site.needs;
         needs.extend(
             config
                 .vip
@@ -105,11 +105,9 @@ impl Site {
                 .map(|address| format!("Address: {address}")),
         );
         let directories = Vec::from_iter(binds(&config.units).union(&links(&config.units)).map(escape::path));
-        needs.extend(
-            directories
-                .is_empty()
-                .then(|| format!("Directory: the data at {}", escape::path(&config.mount.path))),
-        );
+        if directories.is_empty() {
+            needs.push(format!("Directory: the data at {}", escape::path(&config.mount.path)));
+        }
         needs.extend(
             directories
                 .iter()

@@ -73,16 +73,12 @@ impl Standalone<'_> {
             !entry.is_ok_and(|(name, _)| name == WORK || name == "lost+found")
         };
         let is_empty = || anyhow::Ok(target.find()?.is_none() || !target.entries()?.any(is_used));
-        let begun = match is_empty()? {
-            true => None,
-            false => {
-                let id = work.join(BEGUN).read_link().ok();
-                Some(
-                    id.with_context(|| format!("{name} is not empty. Nothing was changed"))?
-                        .to_string_lossy()
-                        .into_owned(),
-                )
-            }
+        let begun = if is_empty()? {
+            None
+        } else {
+            let id = work.join(BEGUN).read_link().ok();
+            let id = id.with_context(|| format!("{name} is not empty. Nothing was changed"))?;
+            Some(id.to_string_lossy().into_owned())
         };
         let backup = &choose(begun.as_deref())?;
         ensure!(
@@ -139,10 +135,8 @@ impl Standalone<'_> {
         let path = holdfast_beneath::resolve(self.to)?;
         let parent = RootedPath::open_root(path.parent().context("expected a directory other than /")?)
             .context("opening its parent")?;
-        let (target, device) = (
-            parent.join(path.file_name().unwrap_or_default()),
-            parent.metadata()?.dev(),
-        );
+        let target = parent.join(path.file_name().unwrap_or_default());
+        let device = parent.metadata()?.dev();
         let is_volume = holdfast_host::mounts::containing(&path).is_some_and(|mount| mount.point == path);
         Ok(match target.find()? {
             Some(found) if is_volume || found.dev() != device => {
@@ -162,7 +156,8 @@ impl Standalone<'_> {
             "var/spool/asterisk/monitor",
         ]
         .map(str::to_owned);
-        let (named, mut found) = (site.map_or(&usual[..], |site| &site.recordings), Contents::default());
+        let named = site.map_or(&usual[..], |site| &site.recordings);
+        let mut found = Contents::default();
         self.repository.walk(backup, None, |entry| {
             let Ok(path) = Path::new(&entry.path).strip_prefix(format!("/{SNAPSHOT}")) else {
                 return;
@@ -200,7 +195,8 @@ impl Standalone<'_> {
         })?;
         // If there is nothing but recordings, one download takes them all.
         if !found.has_other_files {
-            (found.recordings, found.has_early_recordings) = (Vec::new(), true);
+            found.recordings = Vec::new();
+            found.has_early_recordings = true;
         }
         Ok(found)
     }
@@ -244,7 +240,8 @@ impl Standalone<'_> {
         selection: &Selection,
         (target, work): (&RootedPath, &RootedPath),
     ) -> Result<()> {
-        let (repository, late) = (self.repository, &contents.recordings);
+        let repository = self.repository;
+        let late = &contents.recordings;
         let fetch = |part: &str, selection, empty: &[String], has_recordings: bool| {
             let rules = Rules {
                 selection,

@@ -92,14 +92,13 @@ impl<'a> Records<'a> {
     /// Takes the turn at a job. Returns `None` if the daemon is of an older release, or if the job is running and
     /// `wait` is false.
     pub(super) fn take_turn(&self, job: &str, wait: bool) -> Result<Option<Turn>> {
-        let (socket, request) = (
-            self.socket.to_owned(),
-            TurnRequest {
-                job: job.to_owned(),
-                wait,
-            },
-        );
-        let ((report, taken), (_end, ended)) = (channel(), oneshot::channel());
+        let socket = self.socket.to_owned();
+        let request = TurnRequest {
+            job: job.to_owned(),
+            wait,
+        };
+        let (report, taken) = channel();
+        let (_end, ended) = oneshot::channel();
         // The turn lasts as long as the daemon's stream, so a thread keeps that open. The first message grants the
         // turn.
         std::thread::spawn(move || {

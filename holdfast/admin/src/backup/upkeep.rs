@@ -184,7 +184,8 @@ impl Upkeep<'_> {
 impl Round<'_> {
     /// Runs one check and records its outcome. A failure counts only if it happens twice.
     fn check(&self, found: &Found, reads_all: bool) -> Result<()> {
-        let (upkeep, mut check) = (self.upkeep, self.records.read::<Check>()?);
+        let upkeep = self.upkeep;
+        let mut check = self.records.read::<Check>()?;
         let days = upkeep.days();
         let share = match self.records.read::<Suspect>()?.0 {
             _ if reads_all => Share { part: 1, parts: 1 },
@@ -193,10 +194,9 @@ impl Round<'_> {
         };
         // Record the attempt first, so that one that never ends is noticed. Another repository's success does not
         // count.
-        check
-            .attempts
-            .succeeded_unix_ms
-            .take_if(|_| check.repository != found.id);
+        if check.repository != found.id {
+            check.attempts.succeeded_unix_ms = None;
+        }
         check.attempts.begin(unix_ms());
         self.records.write(&check)?;
         let outcome = days.and_then(|_| {
@@ -215,7 +215,9 @@ impl Round<'_> {
             !self.turn.is_lost(),
             "the check does not count, because the daemon stopped meanwhile"
         );
-        (check.repository, check.backup_unix_ms, check.share) = (found.id.clone(), found.newest_unix_ms(), share);
+        check.repository = found.id.clone();
+        check.backup_unix_ms = found.newest_unix_ms();
+        check.share = share;
         check.attempts.end(upkeep.failure(&outcome), unix_ms());
         self.records.write(&check)?;
         self.records.write(&Suspect(None))?;
@@ -243,7 +245,8 @@ impl Round<'_> {
     }
 
     fn remove_expired(&self, found: &Found, attempts: &mut Attempts, is_daily: bool) -> Result<()> {
-        let (upkeep, repository) = (self.upkeep, self.upkeep.repository);
+        let upkeep = self.upkeep;
+        let repository = upkeep.repository;
         let is_append_only = self.records.read::<AppendOnly>()?.0.as_ref() == Some(&found.id);
         if is_append_only && !is_daily {
             return Ok(());
@@ -256,7 +259,8 @@ impl Round<'_> {
         }
         locks::wait(repository, Need::ExpiredLocksRemoved, upkeep.observer)?;
         // The turn at the backup job makes the backups on all nodes wait during the prune.
-        let (count, _backup_turn) = (ids.len(), self.records.take_turn(SNAPSHOT, true)?);
+        let count = ids.len();
+        let _backup_turn = self.records.take_turn(SNAPSHOT, true)?;
         ensure!(!self.turn.is_lost(), "the daemon stopped meanwhile");
         // One attempt a day shows whether the repository still is append-only.
         if is_append_only {

@@ -145,7 +145,8 @@ impl Copy<'_> {
 
         // Write the pieces that the copy does not have yet.
         let mut hasher = blake3::Hasher::new();
-        let (mut buffer, mut other) = (vec![0; PIECE], Vec::new());
+        let mut buffer = vec![0; PIECE];
+        let mut other = Vec::new();
         for (at, len) in pieces(&segments) {
             let piece = &mut buffer[..len];
             if !self.read(&from, piece, at)? {

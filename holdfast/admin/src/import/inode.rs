@@ -99,14 +99,12 @@ impl Pass<'_> {
         };
         match done {
             Ok(Some(state)) => {
-                add(
-                    if meta.is_file() {
-                        &self.report.files
-                    } else {
-                        &self.report.others
-                    },
-                    1,
-                );
+                let counter = if meta.is_file() {
+                    &self.report.files
+                } else {
+                    &self.report.others
+                };
+                add(counter, 1);
                 self.copy_attributes(from, to, &state, began_ms);
             }
             Ok(None) => {}
@@ -137,11 +135,8 @@ impl Pass<'_> {
     /// and time stays as it is: the time is set last, so that copy is complete.
     fn set_aside_partial_copy(&self, to: &RootedPath, source: &Metadata) {
         let time = |meta: &Metadata| (meta.len(), meta.mtime(), meta.mtime_nsec());
-        if !self.plan.accept
-            || !to
-                .find()
-                .is_ok_and(|there| there.is_some_and(|meta| time(&meta) != time(source)))
-        {
+        let is_partial = |meta: Metadata| time(&meta) != time(source);
+        if !self.plan.accept || !to.find().is_ok_and(|there| there.is_some_and(is_partial)) {
             return;
         }
         let set_aside = match to.rename(&to.with_suffix(INCOMPLETE), RenameFlags::NOREPLACE) {

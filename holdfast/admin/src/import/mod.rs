@@ -217,15 +217,12 @@ pub(crate) fn copy_out(
     };
     let (report, outcome) = pass::run(&plan, observer)?;
     outcome.map_err(|error| anyhow::anyhow!("copying to {}: {}", escape::path(into.path()), error.root_cause()))?;
-    anyhow::ensure!(
-        if last {
-            report.is_whole(false)
-        } else {
-            !report.has_problems()
-        },
-        "some files were not copied:\n{}",
-        report.findings(None)
-    );
+    let has_succeeded = if last {
+        report.is_whole(false)
+    } else {
+        !report.has_problems()
+    };
+    anyhow::ensure!(has_succeeded, "some files were not copied:\n{}", report.findings(None));
     Ok(rustix::fs::syncfs(into.open_directory()?)?)
 }
 
@@ -314,7 +311,8 @@ fn prepare_target(source: &RootedPath, target: &RootedPath) -> Result<(RootedPat
         top.ino().to_string().as_bytes(),
     ]
     .concat();
-    let (known, empty) = (read_marker(&root)?, is_empty(&root)?);
+    let known = read_marker(&root)?;
+    let empty = is_empty(&root)?;
 
     // An import from this source is continued, unless the source looks unmounted: the pass would then delete all
     // copies.

@@ -158,7 +158,8 @@ fn advice(error: &io::Error) -> &'static str {
 
 /// Returns the bytes that the source takes on its disk, and the number of its inodes.
 pub(crate) fn measure(source: &Path, observer: &dyn Observer) -> anyhow::Result<(u64, u64)> {
-    let (mut bytes, mut inodes) = (0, 0);
+    let mut bytes = 0;
+    let mut inodes = 0;
     let mut linked = HashSet::new();
     let mut directories = vec![source.to_owned()];
     while let Some(directory) = directories.pop() {
@@ -185,7 +186,8 @@ pub(crate) fn measure(source: &Path, observer: &dyn Observer) -> anyhow::Result<
 /// Fails if an empty target has no room for the source. A target with files is not checked, because the pass replaces
 /// what is there.
 fn check_room(plan: &Plan<'_>, bytes: u64) -> anyhow::Result<()> {
-    let (source, into) = (escape::path(plan.source.path()), escape::path(plan.into.path()));
+    let source = escape::path(plan.source.path());
+    let into = escape::path(plan.into.path());
     let empty = plan
         .into
         .entries()
@@ -294,7 +296,8 @@ impl Pass<'_> {
     /// each directory, with every parent before its children.
     fn walk(&self, jobs: &Sender<Job>, top: Metadata) -> anyhow::Result<Vec<(RootedPath, RootedPath)>> {
         let mut directories = Vec::new();
-        let (source, into) = (self.plan.source.path(), self.plan.into);
+        let source = self.plan.source.path();
+        let into = self.plan.into;
         let unreadable = |path: &Path| format!("reading the attributes of {}", escape::path(path));
         let now = fs::metadata(&source).with_context(|| unreadable(&source))?;
         if (now.dev(), now.ino()) != (top.dev(), top.ino()) {

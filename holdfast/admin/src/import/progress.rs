@@ -59,7 +59,8 @@ impl<'a> Progress<'a> {
         }
         *shown = elapsed;
         drop(shown);
-        let (bytes, inodes) = (self.bytes.load(Ordering::Relaxed), self.inodes.load(Ordering::Relaxed));
+        let bytes = self.bytes.load(Ordering::Relaxed);
+        let inodes = self.inodes.load(Ordering::Relaxed);
         let text = format!(
             "{} of {}, {inodes} of {} inodes, {}/s  {}",
             words::bytes(bytes),

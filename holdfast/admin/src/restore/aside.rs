@@ -69,7 +69,8 @@ pub(super) fn move_file(mount: &RootedPath, restore: &str, file: &RootedPath) ->
         let root = create_like(mount, name, file.relative().parent().unwrap_or(Path::new("")))?;
         file.rename(&root.join(file.relative()), RenameFlags::NOREPLACE)
     };
-    let (mut outcome, mut number) = (move_to(restore), 1);
+    let mut outcome = move_to(restore);
+    let mut number = 1;
     while matches!(&outcome, Err(error) if matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::NotADirectory))
         && file.find()?.is_some()
     {
@@ -86,7 +87,7 @@ pub fn measure(path: &RootedPath) -> io::Result<(u64, u64)> {
         return Ok((1, found.len()));
     }
     path.entries()?.try_fold((0, 0), |(files, bytes), entry| {
-        let inside = measure(&path.join(entry?.0))?;
-        Ok((files + inside.0, bytes + inside.1))
+        let (files_inside, bytes_inside) = measure(&path.join(entry?.0))?;
+        Ok((files + files_inside, bytes + bytes_inside))
     })
 }

@@ -127,8 +127,10 @@ impl Comparison<'_> {
     pub fn plan(&self) -> Result<Plan> {
         // Fail early if the directory for the files that are set aside is not private.
         aside::open(self.mount)?;
-        let (mut plan, top) = (Plan::default(), Path::new(""));
-        let (saved, live) = (self.backup.metadata()?, self.mount.metadata()?);
+        let mut plan = Plan::default();
+        let top = Path::new("");
+        let saved = self.backup.metadata()?;
+        let live = self.mount.metadata()?;
         let scope = Scope {
             kind: Kind::Plain,
             directory: top,
@@ -162,19 +164,16 @@ impl Comparison<'_> {
 
         // List the directory on both sides, and find out what it holds.
         let shown = escape::path(path);
-        let (in_backup, in_mount) = (
-            entries(&self.backup.join(path), saved)?,
-            entries(&self.mount.join(path), live)?,
-        );
+        let in_backup = entries(&self.backup.join(path), saved)?;
+        let in_mount = entries(&self.mount.join(path), live)?;
         let names = BTreeSet::from_iter(in_backup.keys().chain(in_mount.keys()));
-        let kind = match self.rules.kinds.get(&shown) {
-            _ if DATABASE_MARKERS
-                .iter()
-                .any(|marker| in_backup.contains_key(OsStr::new(marker))) =>
-            {
-                Kind::Database
-            }
-            kind => kind.copied().unwrap_or(scope.kind),
+        let has_database_marker = DATABASE_MARKERS
+            .iter()
+            .any(|marker| in_backup.contains_key(OsStr::new(marker)));
+        let kind = if has_database_marker {
+            Kind::Database
+        } else {
+            self.rules.kinds.get(&shown).copied().unwrap_or(scope.kind)
         };
         let directory = if [kind, scope.kind] == [Kind::Database; 2] {
             scope.directory
@@ -217,7 +216,8 @@ impl Comparison<'_> {
         scope: Scope<'_>,
         plan: &mut Plan,
     ) -> Option<Action> {
-        let (saved_file, live_file) = (saved.filter(|meta| !meta.is_dir()), live.filter(|meta| !meta.is_dir()));
+        let saved_file = saved.filter(|meta| !meta.is_dir());
+        let live_file = live.filter(|meta| !meta.is_dir());
         let action = match live_file {
             None => saved_file.map(|_| Action::Add)?,
             Some(live) => {
@@ -267,10 +267,12 @@ impl Comparison<'_> {
         // newer.
         let is_unfinished =
             self.is_copying && (live.uid(), live.mode() & 0o777) == (rustix::process::geteuid().as_raw(), 0o600);
-        match () {
-            () if is_same => Relation::Same,
-            () if live_time > saved_time && !is_unfinished => Relation::Newer,
-            () => Relation::Differs,
+        if is_same {
+            Relation::Same
+        } else if live_time > saved_time && !is_unfinished {
+            Relation::Newer
+        } else {
+            Relation::Differs
         }
     }
 
@@ -369,7 +371,8 @@ fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 
 /// Hashes the first `len` bytes of a file. With `skips_wav_header`, the header of a WAV file is left out.
 fn hash_beginning(path: &RootedPath, len: u64, skips_wav_header: bool) -> io::Result<blake3::Hash> {
-    let (mut file, mut header) = (path.open_file(OFlags::RDONLY)?.take(len), Vec::new());
+    let mut file = path.open_file(OFlags::RDONLY)?.take(len);
+    let mut header = Vec::new();
     file.by_ref().take(WAV_HEADER_BYTES).read_to_end(&mut header)?;
     if skips_wav_header && header.starts_with(b"RIFF") {
         header.clear();
