@@ -39,8 +39,13 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
     #[doc(hidden)]
     pub fn conflicts(&self, now_ms: u64, answers: impl Fn(NodeId) -> bool) -> Vec<Conflict> {
         let lineage = &self.shared.lineage;
-        let mut found = Vec::from_iter(lineage.outlived().map(|by| Conflict::Obsolete(by.to_owned())));
-        found.extend((self.view.alone && lineage.has_rival(now_ms)).then_some(Conflict::Undecided));
+        let mut found = Vec::new();
+        if let Some(by) = lineage.outlived() {
+            found.push(Conflict::Obsolete(by.to_owned()));
+        }
+        if self.view.alone && lineage.has_rival(now_ms) {
+            found.push(Conflict::Undecided);
+        }
         let mut own_stranded = None;
         for (peer, member) in (1..)
             .map(NodeId)
@@ -48,30 +53,41 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
             .filter(|(id, _)| *id != self.id)
         {
             let record = lineage.record(peer.0);
-            let stranded = |holder, winner| move |period| Conflict::Stranded { holder, winner, period };
-            own_stranded = own_stranded.or(record.own_stranded.map(stranded(self.id, peer)));
-            let on_former = lineage.stranded_on_former(peer.0, now_ms);
-            found.extend(on_former.map(|period| Conflict::StrandedOnFormer(peer, period)));
+            if own_stranded.is_none()
+                && let Some(period) = record.own_stranded
+            {
+                own_stranded = Some(Conflict::Stranded {
+                    holder: self.id,
+                    winner: peer,
+                    period,
+                });
+            }
+            if let Some(period) = lineage.stranded_on_former(peer.0, now_ms) {
+                found.push(Conflict::StrandedOnFormer(peer, period));
+            }
             if member.removed {
                 continue;
             }
-            found.extend(
-                record
-                    .their_stranded
-                    .filter(|_| !answers(peer))
-                    .map(stranded(peer, self.id)),
-            );
-            found.extend(match record.relation {
-                _ if lineage.outlived().is_some() => None,
-                Relation::Forked => Some(Conflict::Forked(peer)),
-                Relation::Unrelated => Some(Conflict::Unrelated(peer)),
-                _ => (self
-                    .view
-                    .peers
-                    .get(&peer.0)
-                    .filter(|view| view.strange && !view.other_history))
-                .map(|_| Conflict::StoreChanged(peer)),
-            });
+            if let Some(period) = record.their_stranded
+                && !answers(peer)
+            {
+                found.push(Conflict::Stranded {
+                    holder: peer,
+                    winner: self.id,
+                    period,
+                });
+            }
+            if lineage.outlived().is_some() {
+                continue;
+            }
+            let peer_view = self.view.peers.get(&peer.0);
+            let has_new_store = peer_view.is_some_and(|view| view.strange && !view.other_history);
+            match record.relation {
+                Relation::Forked => found.push(Conflict::Forked(peer)),
+                Relation::Unrelated => found.push(Conflict::Unrelated(peer)),
+                _ if has_new_store => found.push(Conflict::StoreChanged(peer)),
+                _ => {}
+            }
         }
         found.extend(own_stranded);
         found

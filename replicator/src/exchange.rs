@@ -58,7 +58,8 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
 
     /// Returns what this node answers to a peer.
     pub fn status(self, trust: &Trust, now_ms: u64) -> NodeStatus {
-        let (view, source) = (self.view, self.shared.as_source(self.view, now_ms));
+        let view = self.view;
+        let source = self.shared.as_source(self.view, now_ms);
         let behind = self.peers().filter(|node| source.needs_resync(*node));
         NodeStatus {
             name: name_of(&self.members, Some(self.id)),
@@ -89,15 +90,17 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
     /// Updates the relation with the peer that has this status, which says whether their stores conflict
     /// (`node::relation`). Returns true if this node may adopt anything from the peer.
     pub(crate) fn may_adopt(&self, from: NodeId, status: &NodeStatus) -> bool {
-        let (lineage, leader) = (&self.shared.lineage, self.id_of(&status.leader).map_or(0, |id| id.0));
+        let lineage = &self.shared.lineage;
+        let leader = self.id_of(&status.leader).map_or(0, |id| id.0);
         match &status.summary {
             Some(summary) => lineage.may_adopt(from.0, summary),
             // A node that is being resynced reports nothing about its store.
             None if status.copy.is_some() => !lineage.relation(from.0).is_conflict(),
             // An older release sends no summary, so the relation is derived from the other fields.
-            None => !lineage
-                .hear_report(&Report::of_status(from.0, status, leader))
-                .is_conflict(),
+            None => {
+                let relation = lineage.hear_report(&Report::of_status(from.0, status, leader));
+                !relation.is_conflict()
+            }
         }
     }
 
@@ -108,7 +111,9 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
         if !self.may_adopt(from, status) {
             status.members = None;
             status.configuration_id = status.configuration_id.map(|_| 0);
-            status.orders.iter_mut().for_each(|orders| *orders = Default::default());
+            if let Some(orders) = &mut status.orders {
+                *orders = Default::default();
+            }
         }
     }
 
@@ -118,7 +123,8 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
             return;
         }
         // The released name of the divergent replica is `odd_one_out`, and that of the resynced one is `unheard`.
-        let (divergent, resynced) = (self.id_of(&status.odd_one_out), self.id_of(&status.unheard));
+        let divergent = self.id_of(&status.odd_one_out);
+        let resynced = self.id_of(&status.unheard);
         let finding = |node, as_of| Finding {
             node,
             as_of: LogIndex(as_of),
@@ -143,7 +149,8 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
     /// Returns what the decisions about membership need. `heard` gives a peer's last status, and whether the last
     /// request to it failed.
     pub fn membership(self, heard: impl Fn(NodeId) -> (Option<NodeStatus>, bool)) -> Snapshot {
-        let (view, lineage) = (self.view, &self.shared.lineage);
+        let view = self.view;
+        let lineage = &self.shared.lineage;
         let peer = |node: NodeId| {
             let (status, is_silent) = heard(node);
             Peer {

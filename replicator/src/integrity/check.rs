@@ -249,9 +249,12 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
 
     /// Compares the data of all files. Several ranges are in flight, so that no disk waits for another node's answer.
     async fn compare_data(&mut self) -> Result<(), IntegrityError> {
-        let (mut walk, mut unlisted) = (Walk::default(), Some(Bytes::new()));
-        let (mut in_flight, mut window) = (VecDeque::new(), Window::default());
-        let (mut count, ranges_max) = (0, self.scope.ranges_max);
+        let mut walk = Walk::default();
+        let mut unlisted = Some(Bytes::new());
+        let mut in_flight = VecDeque::new();
+        let mut window = Window::default();
+        let mut count = 0;
+        let ranges_max = self.scope.ranges_max;
         loop {
             // Ask for as many further ranges as the window allows.
             let mut ranges = Vec::new();

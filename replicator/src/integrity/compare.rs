@@ -52,11 +52,17 @@ impl<P> Difference<P> {
         let is_trusted = |node: &&NodeId| !is_divergent(node) && Some(**node) != distrust.resynced;
         let holders = self.holders();
         let is_undisputed = holders.len() == 1;
-        let is_correct = |nodes: &[NodeId]| match nodes.iter().filter(is_trusted).count() {
-            _ if is_undisputed => !nodes.iter().all(is_divergent),
-            0 => false,
-            1 => nodes.len() >= 2 && self.views.keys().all(|node| nodes.contains(node) || is_divergent(node)),
-            _ => true,
+        let is_correct = |nodes: &[NodeId]| {
+            if is_undisputed {
+                return !nodes.iter().all(is_divergent);
+            }
+            let trusted_count = nodes.iter().filter(is_trusted).count();
+            let only_divergent_disagrees = self.views.keys().all(|node| nodes.contains(node) || is_divergent(node));
+            match trusted_count {
+                0 => false,
+                1 => nodes.len() >= 2 && only_divergent_disagrees,
+                _ => true,
+            }
         };
         let (correct, holders) = holders.into_iter().find(|(_, nodes)| is_correct(nodes))?;
         Some(Verdict { correct, holders })
@@ -113,7 +119,8 @@ fn differs(views: &Views) -> bool {
 /// as holes.
 pub fn blocks(answers: &Answers, (ino, first): BlockId) -> Vec<Difference<BlockId>> {
     let all: Vec<&Found> = found(answers).map(|(_, found)| found).collect();
-    if all.iter().all(|found| !found.is_damaged()) && all.windows(2).all(|pair| pair[0].sums == pair[1].sums) {
+    let are_intact = all.iter().all(|found| !found.is_damaged());
+    if are_intact && all.windows(2).all(|pair| pair[0].sums == pair[1].sums) {
         return Vec::new();
     }
     let longest = all.iter().map(|found| found.sums.len()).max().unwrap_or(0);

@@ -97,19 +97,22 @@ fn plan<P: Repairable>(
     differences: &[Difference<P>],
     obstacles: &mut Vec<IntegrityError>,
 ) -> BTreeMap<NodeId, RepairOrder> {
-    let (active, term, distrust) = (env.id(), Term(env.view().term), env.distrust());
+    let active = env.id();
+    let term = Term(env.view().term);
+    let distrust = env.distrust();
     let mut orders = BTreeMap::<NodeId, RepairOrder>::new();
     for difference in differences {
         let Some(verdict) = difference.verdict(distrust) else {
             // If there would be a verdict with all replicas trusted, name the untrusted ones as the reason.
-            obstacles.push(if difference.verdict(Default::default()).is_none() {
-                IntegrityError::NoAgreement
-            } else {
+            let is_decided_if_trusted = difference.verdict(Default::default()).is_some();
+            obstacles.push(if is_decided_if_trusted {
                 let nodes = distrust.divergent.into_iter().chain(distrust.resynced);
                 let mut names: Vec<_> = nodes.map(|node| env.name(node)).collect();
                 names.dedup();
                 let names = names.join(" and ");
                 IntegrityError::Untrusted { names }
+            } else {
+                IntegrityError::NoAgreement
             });
             continue;
         };
@@ -121,7 +124,8 @@ fn plan<P: Repairable>(
                 continue;
             }
             let order = orders.entry(node).or_default();
-            (order.as_of, order.term) = (as_of, term);
+            order.as_of = as_of;
+            order.term = term;
             difference.place.add_to(order, is_corrupt, &verdict);
         }
     }
@@ -143,7 +147,10 @@ pub(super) async fn deliver(
 
 /// Repairs the local replica as the active node has ordered. Returns why parts of the order were left undone.
 pub async fn carry_out(env: &impl Environment, order: RepairOrder) -> Result<Vec<IntegrityError>, IntegrityError> {
-    let (mut corrupt, mut divergent, mut keys, mut undone) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut corrupt = Vec::new();
+    let mut divergent = Vec::new();
+    let mut keys = Vec::new();
+    let mut undone = Vec::new();
     // Fetch everything first. Whatever no peer supplies is reported and left out.
     let fetched = join_all(order.blocks.iter().map(|fix| fetch_fix(env, fix))).await;
     for (fix, block) in order.blocks.iter().zip(fetched) {

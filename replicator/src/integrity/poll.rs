@@ -153,7 +153,8 @@ impl<'a, E: Environment> Poll<'a, E> {
         self.at_index = question.index;
         let mut awaited: BTreeSet<NodeId> = self.env.members().into_iter().collect();
         awaited.retain(|node| !self.missing.contains_key(node));
-        let (mut answers, mut silent) = (Answers::new(), BTreeMap::new());
+        let mut answers = Answers::new();
+        let mut silent = BTreeMap::new();
         let mut heard_ms = self.env.now_ms();
         while !awaited.is_empty() {
             let wait_ms = self.wait_ms(&question.part, &awaited, &answers);
@@ -170,7 +171,8 @@ impl<'a, E: Environment> Poll<'a, E> {
                 Heard::Closed => return Err(IntegrityError::RoleLost),
                 Heard::Nothing if self.env.now_ms() < heard_ms + wait_ms => {}
                 Heard::Nothing => {
-                    let (index, seconds) = (question.index, wait_ms / 1000);
+                    let index = question.index;
+                    let seconds = wait_ms / 1000;
                     for node in std::mem::take(&mut awaited) {
                         if self.absent.contains(&node) {
                             self.missing.insert(node, IntegrityError::Disconnected);

@@ -83,7 +83,8 @@ async fn repair_by_checksum(env: &impl Environment, blocks: &[BlockId], repaired
             return Vec::new();
         }
     };
-    let (mut known, mut unknown) = (Vec::new(), Vec::new());
+    let mut known = Vec::new();
+    let mut unknown = Vec::new();
     for (block, state) in blocks.iter().zip(states) {
         match state {
             State::Sound => {}
@@ -94,7 +95,8 @@ async fn repair_by_checksum(env: &impl Environment, blocks: &[BlockId], repaired
     }
     let peers = env.members();
     let fetched = join_all(known.iter().map(|(block, sum)| fetch_block(env, &peers, *block, *sum))).await;
-    let (mut requested, mut supplied) = (Vec::new(), Vec::new());
+    let mut requested = Vec::new();
+    let mut supplied = Vec::new();
     for ((block, _), data) in known.into_iter().zip(fetched) {
         match data {
             Some(data) => {
@@ -184,7 +186,8 @@ pub async fn request_examination(
 pub async fn examine(env: &impl Environment, blocks: &[BlockId], divergent_too: bool) -> Result<(), IntegrityError> {
     let mut poll = Poll::new(env);
     for &(ino, number) in blocks {
-        let (offset, len) = (number * BLOCK, BLOCK);
+        let offset = number * BLOCK;
+        let len = BLOCK;
         let answers = poll.part(CheckPart::Data { ino, offset, len }).await?;
         let mut differences = compare::blocks(&answers, (ino, number));
         differences.retain(|difference| divergent_too || !difference.corrupt().is_empty());

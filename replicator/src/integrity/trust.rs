@@ -139,7 +139,8 @@ impl Trust {
     /// Writes the findings to the store. They are durable on return.
     pub fn save<D: Disk>(&self, disk: &D, history: u64) -> Result<(), StoreError> {
         let line = |found: Finding| format!("{} {}", found.node.map_or(0, |node| node.0), found.as_of);
-        let (divergent, resynced) = (line(self.divergent), line(self.resynced));
+        let divergent = line(self.divergent);
+        let resynced = line(self.resynced);
         let text = format!("history {history}\ndivergent {divergent}\nresynced {resynced}\n");
         state_file::write(disk, FILE, &text)
     }
@@ -156,7 +157,8 @@ impl Trust {
         if view.out {
             return Ok(());
         }
-        let (disk, unverified) = (shared.store.data.disk(), &shared.store.unverified);
+        let disk = shared.store.data.disk();
+        let unverified = &shared.store.unverified;
         if !self.is_stored_as(saved) {
             self.save(disk, shared.lineage.history())?;
             *saved = *self;

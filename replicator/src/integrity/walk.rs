@@ -61,7 +61,9 @@ impl Walk {
                 }
                 finished => {
                     self.finished_bytes = self.finished_bytes.saturating_add(finished.map_or(0, |(_, size)| size));
-                    (self.file, self.offset) = (self.files.pop_front(), 0);
+                    self.file = self.files.pop_front();
+                    self.offset = 0;
+                    // Stop if that was the last file.
                     self.file?;
                 }
             }

@@ -96,7 +96,8 @@ impl Snapshot {
     pub fn permits(&self, name: &str, change: Change, is_idle: bool) -> Result<(), ChangeRefusal> {
         let Some((node, member)) = self.nodes().find(|(_, member)| member.name == name) else {
             let names: Vec<&str> = self.nodes().map(|(_, member)| member.name.as_str()).collect();
-            let (name, names) = (name.to_owned(), names.join(", "));
+            let name = name.to_owned();
+            let names = names.join(", ");
             return Err(ChangeRefusal::UnknownNode { name, names });
         };
         if self.is_data_elsewhere {
@@ -112,9 +113,12 @@ impl Snapshot {
             return Err(ChangeRefusal::Outdated);
         }
         // The node counts as active also if the third node follows it, because it may be cut off only from this one.
-        let is_followed = (self.answers()).any(|(other, status)| other != node && leader(status) == Some(name));
+        let is_followed = self
+            .answers()
+            .any(|(other, status)| other != node && leader(status) == Some(name));
         let is_active = self.active == Some(node) || is_followed;
-        let (name, answers) = (name.to_owned(), self.answer(node).is_some());
+        let name = name.to_owned();
+        let answers = self.answer(node).is_some();
         match change {
             Change::Unspecified => Err(ChangeRefusal::Unspecified),
             Change::Move if is_active => Err(ChangeRefusal::MovesActive(name)),
@@ -182,6 +186,9 @@ impl Snapshot {
                 return Err(ChangeRefusal::OtherSilent { name, other });
             }
         }
-        self.active.map(drop).ok_or(ChangeRefusal::NoActiveNode(name))
+        if self.active.is_none() {
+            return Err(ChangeRefusal::NoActiveNode(name));
+        }
+        Ok(())
     }
 }

@@ -88,9 +88,12 @@ impl Snapshot {
 
     /// Returns true if `theirs` differs from this node's membership at most in where `peer` listens.
     fn has_only_moved(&self, peer: NodeId, theirs: &Members) -> bool {
-        let is_allowed = |((node, ours), theirs): ((NodeId, &Member), &Member)| match node == peer {
-            true => !ours.removed && !theirs.removed,
-            false => ours == theirs,
+        let is_allowed = |((node, ours), theirs): ((NodeId, &Member), &Member)| {
+            if node == peer {
+                !ours.removed && !theirs.removed
+            } else {
+                ours == theirs
+            }
         };
         theirs.nodes.len() == self.members.nodes.len() && self.nodes().zip(&theirs.nodes).all(is_allowed)
     }
@@ -139,9 +142,14 @@ impl Snapshot {
     /// Nor does one that was never heard and is unreachable, because it adopts the membership before it takes part.
     fn agrees(&self, node: NodeId) -> bool {
         let peer = self.peers.get(&node);
+        if peer.is_some_and(|peer| peer.is_foreign) {
+            return true;
+        }
         match peer.and_then(|peer| peer.status.as_ref()) {
-            _ if peer.is_some_and(|peer| peer.is_foreign) => true,
-            Some(status) => (status.members.as_ref()).is_some_and(|theirs| theirs.nodes == self.members.nodes),
+            Some(status) => status
+                .members
+                .as_ref()
+                .is_some_and(|theirs| theirs.nodes == self.members.nodes),
             None => !self.is_connected(node),
         }
     }
@@ -189,9 +197,12 @@ pub fn changed(ours: &Members, wanted: &Member, change: Change, newest: u64) -> 
     let node = node.ok_or_else(|| MembershipError::UnknownNode(wanted.name.clone()))?;
     node.removed = change == Change::Remove;
     if !node.removed {
-        let or = |wanted: u32, had: u32| if wanted == 0 { had } else { wanted };
-        node.replication_port = or(wanted.replication_port, node.replication_port);
-        node.control_port = or(wanted.control_port, node.control_port);
+        if wanted.replication_port != 0 {
+            node.replication_port = wanted.replication_port;
+        }
+        if wanted.control_port != 0 {
+            node.control_port = wanted.control_port;
+        }
         if !wanted.address.is_empty() {
             node.address.clone_from(&wanted.address);
         }

@@ -41,22 +41,23 @@ pub enum Verdict {
 /// Counts the votes of all nodes. If a node runs an older release, none may be absent.
 pub fn verdict(votes: &[Vote]) -> Verdict {
     let count = |vote| votes.iter().filter(|other| **other == vote).count();
-    match (
-        count(Vote::Refuses),
-        count(Vote::AcceptsAsOlderRelease),
-        count(Vote::Absent),
-    ) {
-        (0, 0, _) if count(Vote::Accepts) >= QUORUM => Verdict::Decide,
-        (0, _, 0) => Verdict::CommitEach,
-        _ => Verdict::Abort,
+    if count(Vote::Refuses) > 0 {
+        Verdict::Abort
+    } else if count(Vote::AcceptsAsOlderRelease) == 0 && count(Vote::Accepts) >= QUORUM {
+        Verdict::Decide
+    } else if count(Vote::Absent) == 0 {
+        Verdict::CommitEach
+    } else {
+        Verdict::Abort
     }
 }
 
 /// Like `verdict`, for a coordinator that serves alone and so needs no peer.
 pub fn verdict_alone(votes: &[Vote]) -> Verdict {
-    match votes.contains(&Vote::Accepts) && !votes.contains(&Vote::Refuses) {
-        true => Verdict::Decide,
-        false => Verdict::Abort,
+    if votes.contains(&Vote::Accepts) && !votes.contains(&Vote::Refuses) {
+        Verdict::Decide
+    } else {
+        Verdict::Abort
     }
 }
 

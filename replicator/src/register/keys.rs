@@ -78,18 +78,21 @@ pub fn observe(copy: &Orders, node: &str, key: &str, replicates: bool) -> Vec<Re
     let is_due = |((owner, old), state): &((String, String), KeyState)| {
         replicates && owner == node && old != key && *state == KeyState::Replaced
     };
-    let mut to_retire = BTreeSet::from_iter(former_keys(copy).into_iter().filter(is_due).map(|((_, old), _)| old));
+    let replaced = former_keys(copy).into_iter().filter(is_due);
+    let mut to_retire: BTreeSet<_> = replaced.map(|((_, old), _)| old).collect();
     let recorded = Key::EarlierKeys(node).in_force(copy).map_or("", |order| &order.value);
     let used = current_key(copy, node).into_iter().chain(recorded.split_whitespace());
-    let earlier = Vec::from_iter(used.filter(|old| *old != key).take(EARLIER_KEYS_MAX));
+    let earlier: Vec<_> = used.filter(|old| *old != key).take(EARLIER_KEYS_MAX).collect();
     // When a replaced key is retired, so are all keys that the node used before.
     if !to_retire.is_empty() {
         to_retire.extend(earlier.iter().map(|old| (*old).to_owned()));
     }
     let retire = |old: String| (Key::RetiredKey(Pair(node, &old)).to_string(), node.to_owned());
-    let mut records = Vec::from_iter(to_retire.into_iter().map(retire));
+    let mut records: Vec<_> = to_retire.into_iter().map(retire).collect();
     if current_key(copy, node) != Some(key) {
-        records.extend((!earlier.is_empty()).then(|| (Key::EarlierKeys(node).to_string(), earlier.join(" "))));
+        if !earlier.is_empty() {
+            records.push((Key::EarlierKeys(node).to_string(), earlier.join(" ")));
+        }
         records.push((Key::CurrentKey(node).to_string(), key.to_owned()));
     }
     records

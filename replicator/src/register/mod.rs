@@ -99,23 +99,26 @@ pub async fn accept(node: &impl Environment, sent: &Orders) -> Result<Orders, St
 /// Does what [`accept`] does, for the peer with this name.
 #[doc(hidden)]
 pub async fn accept_from(node: &impl Environment, peer: &str, sent: &Orders) -> Result<Orders, String> {
-    match sent.summary.is_none() && node.is_foreign(peer) {
-        true => Err(OTHER_HISTORY.into()),
-        false => accept(node, sent).await,
+    if sent.summary.is_none() && node.is_foreign(peer) {
+        return Err(OTHER_HISTORY.into());
     }
+    accept(node, sent).await
 }
 
 /// Runs [`accept`] on a node, which may be this one, and merges the copy that it returns.
 async fn send_to(node: &impl Environment, name: &str, sent: &Orders) -> Result<Orders, String> {
     let sent = history::stamp(node, sent.clone()).ok_or("this node's store is obsolete")?;
-    let theirs = match name == node.own_name() {
-        true => accept(node, &sent).await?,
-        false if node.is_foreign(name) => return Err(OTHER_HISTORY.into()),
-        false => node.send(name, sent).await?,
+    let theirs = if name == node.own_name() {
+        accept(node, &sent).await?
+    } else if node.is_foreign(name) {
+        return Err(OTHER_HISTORY.into());
+    } else {
+        node.send(name, sent).await?
     };
-    history::take(node, &theirs)
-        .then_some(theirs)
-        .ok_or_else(|| OTHER_HISTORY.into())
+    if !history::take(node, &theirs) {
+        return Err(OTHER_HISTORY.into());
+    }
+    Ok(theirs)
 }
 
 /// Sends `sent` to all nodes and merges their copies, until `wanted` nodes have stored it or all have answered. Returns
@@ -133,13 +136,16 @@ async fn exchange(node: &impl Environment, sent: &Orders, wanted: usize) -> Resu
         return ask(node.own_name()).await.map(|()| Vec::new()).map_err(|why| vec![why]);
     }
     let names = std::iter::once(node.own_name()).chain(node.peer_names());
-    let mut in_flight = Vec::from_iter(names.map(|name| Box::pin(ask(name))));
-    let (mut stored, mut failures) = (0, Vec::new());
+    let mut in_flight: Vec<_> = names.map(|name| Box::pin(ask(name))).collect();
+    let mut stored = 0;
+    let mut failures = Vec::new();
     while stored < wanted && !in_flight.is_empty() {
         let (answer, _, rest) = select_all(in_flight).await;
         in_flight = rest;
-        stored += usize::from(answer.is_ok());
-        failures.extend(answer.err());
+        match answer {
+            Ok(()) => stored += 1,
+            Err(why) => failures.push(why),
+        }
     }
     failures.sort();
     if stored >= QUORUM { Ok(failures) } else { Err(failures) }
@@ -292,7 +298,7 @@ pub async fn read_before_start(node: &impl Environment) -> bool {
         .peer_names()
         .into_iter()
         .map(|peer| Box::pin(read_peer(peer)).left_future());
-    let outcomes = Vec::from_iter(reads.chain([Box::pin(give_up).right_future()]));
+    let outcomes: Vec<_> = reads.chain([Box::pin(give_up).right_future()]).collect();
     select_all(outcomes).await.0
 }
 
@@ -321,26 +327,26 @@ pub fn publish(copy: Orders, status: &mut NodeStatus) {
 /// Merges the copy in a peer's status. Returns true if the peer has another configuration, which the caller must then
 /// get with [`fetch`].
 pub fn hear(node: &impl Environment, status: &NodeStatus) -> bool {
-    let take = |theirs: &Orders| {
+    if let Some(theirs) = &status.orders
+        && !theirs.by_key.is_empty()
+    {
         // An older release names its history only in the status.
-        let history = Some(theirs.history)
-            .filter(|history| *history != 0)
-            .unwrap_or(status.history);
-        let alone = theirs.alone || status.alone;
-        theirs.by_key.is_empty()
-            || history::take(
-                node,
-                &Orders {
-                    history,
-                    alone,
-                    summary: status.summary.clone(),
-                    ..theirs.clone()
-                },
-            )
-    };
-    status.orders.iter().all(take)
-        && status.configuration_id() != 0
-        && status.configuration_id() != configuration::id(&node.copy())
+        let history = if theirs.history != 0 {
+            theirs.history
+        } else {
+            status.history
+        };
+        let theirs = Orders {
+            history,
+            alone: theirs.alone || status.alone,
+            summary: status.summary.clone(),
+            ..theirs.clone()
+        };
+        if !history::take(node, &theirs) {
+            return false;
+        }
+    }
+    status.configuration_id() != 0 && status.configuration_id() != configuration::id(&node.copy())
 }
 
 /// Adds the orders to the facts that are sent to vip-agent. `facts.node` must name this node.
@@ -356,14 +362,21 @@ pub fn with_intent(mut facts: LeaseFacts, copy: &Orders, is_restoring: bool) -> 
         ..holdfast_placement::Orders::default()
     };
     let intent = placement_orders(copy, &facts.node, others).intent();
-    (facts.pbx_stopped, facts.maintenance) = (intent.forbids_starts(), intent.suspends_supervision());
+    facts.pbx_stopped = intent.forbids_starts();
+    facts.maintenance = intent.suspends_supervision();
     facts.stop_revision = stop_revision(copy, &facts.node);
-    (facts.restart_revision, facts.clear_revision) = (Key::Restart.revision(copy), Key::Clear.revision(copy));
-    (facts.records, facts.part_restarts) = Default::default();
+    facts.restart_revision = Key::Restart.revision(copy);
+    facts.clear_revision = Key::Clear.revision(copy);
+    facts.records = Default::default();
+    facts.part_restarts = Default::default();
     for (key, order) in Key::all(copy) {
         match key {
-            Key::Record(name) => drop(facts.records.insert(name.to_owned(), order.value.clone())),
-            Key::RestartPart(part) => drop(facts.part_restarts.insert(part.to_owned(), order.revision)),
+            Key::Record(name) => {
+                facts.records.insert(name.to_owned(), order.value.clone());
+            }
+            Key::RestartPart(part) => {
+                facts.part_restarts.insert(part.to_owned(), order.revision);
+            }
             _ => {}
         }
     }
@@ -379,7 +392,8 @@ pub fn stop_revision(copy: &Orders, node: &str) -> u64 {
 /// Adds the orders to the facts from which the node decides where the PBX runs.
 pub fn with_placement_orders(mut facts: AgentFacts, copy: &Orders, node: &str) -> AgentFacts {
     facts.orders = placement_orders(copy, node, facts.orders);
-    (facts.drained, facts.stop_order) = (facts.orders.drain.is_some(), stop_in_force(copy));
+    facts.drained = facts.orders.drain.is_some();
+    facts.stop_order = stop_in_force(copy);
     facts
 }
 

@@ -22,21 +22,29 @@ fn key(job: &str, node: &str) -> String {
 
 /// The revision of each peer's claim, and when this node first saw it. Keep it from one attempt to the next.
 #[derive(Default)]
-pub struct Rivals(BTreeMap<String, (u64, u64)>);
+pub struct Rivals(BTreeMap<String, SeenClaim>);
+
+#[derive(Default)]
+struct SeenClaim {
+    revision: u64,
+    since_ms: u64,
+}
 
 impl Rivals {
     /// Fails with the name of a peer whose claim is in force. It ends the claims that have expired.
     fn check(&mut self, node: &impl Environment, job: &str) -> Result<(), String> {
-        let (copy, now_ms) = (node.copy(), node.now_ms());
+        let copy = node.copy();
+        let now_ms = node.now_ms();
         for peer in node.peer_names() {
             let Some(claim) = Key::Turn(Pair(job, &peer)).in_force(&copy) else {
                 continue;
             };
-            let (revision, since_ms) = self.0.entry(peer.clone()).or_default();
-            if *revision != claim.revision {
-                (*revision, *since_ms) = (claim.revision, now_ms);
+            let seen = self.0.entry(peer.clone()).or_default();
+            if seen.revision != claim.revision {
+                seen.revision = claim.revision;
+                seen.since_ms = now_ms;
             }
-            if now_ms < *since_ms + EXPIRES_AFTER_MS {
+            if now_ms < seen.since_ms + EXPIRES_AFTER_MS {
                 return Err(peer);
             }
             record(node, &key(job, &peer), false, String::new());

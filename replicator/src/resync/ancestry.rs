@@ -42,17 +42,13 @@ pub(super) fn check(
         // The store is empty, or an operator has replaced its history.
         return Ok(());
     }
+    let is_trusted_older_release = is_trusted && relation != Relation::Compatible;
+    let leads_quorum = begun.has_quorum.unwrap_or(is_trusted_older_release);
     match of_source(begun).contains(own) {
         Containment::All => Ok(()),
         Containment::LacksSome => Err(ResyncError::SourceLacksEntries),
         Containment::Unknown if relation == Relation::Forked => Err(ResyncError::SourceLacksEntries),
-        Containment::Unknown
-            if begun
-                .has_quorum
-                .unwrap_or(is_trusted && relation != Relation::Compatible) =>
-        {
-            Ok(())
-        }
+        Containment::Unknown if leads_quorum => Ok(()),
         Containment::Unknown => Err(ResyncError::UnknownAncestry),
     }
 }

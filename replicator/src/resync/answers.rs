@@ -75,7 +75,8 @@ impl PieceAnswers {
             return Ok(None);
         }
         let piece = reader.piece(&self.from)?;
-        (self.from, self.is_done) = (piece.to.clone(), piece.to.is_empty());
+        self.from = piece.to.clone();
+        self.is_done = piece.to.is_empty();
         Ok(Some(Piece {
             from: piece.from,
             to: piece.to,
@@ -126,7 +127,9 @@ impl BlockAnswers {
         let end = range.end.min(range.first + BLOCKS_MAX);
         let blocks = reader.blocks(Ino(range.ino), range.first..end, &session.torn)?;
         let corrupt: Vec<_> = blocks.damaged().map(|number| (blocks.ino, number)).collect();
-        if !std::mem::take(&mut self.has_just_repaired) && !self.has_repair_failed && !corrupt.is_empty() {
+        let has_just_repaired = std::mem::take(&mut self.has_just_repaired);
+        let may_repair = !has_just_repaired && !self.has_repair_failed;
+        if may_repair && !corrupt.is_empty() {
             return Ok(BlockStep::Repair(corrupt));
         }
         range.first = end;
@@ -143,9 +146,12 @@ impl BlockAnswers {
 
     /// Records the result of a `BlockStep::Repair`. The next step reads the same blocks again.
     pub fn repaired<D: Disk, M: Meta>(&mut self, reader: &Reader<D, M>, blocks: &[BlockId], are_intact: bool) {
-        (self.has_just_repaired, self.has_repair_failed) = (true, !are_intact);
+        self.has_just_repaired = true;
+        self.has_repair_failed = !are_intact;
         if are_intact {
-            blocks.iter().for_each(|(ino, number)| reader.was_mended(*ino, *number));
+            for (ino, number) in blocks {
+                reader.was_mended(*ino, *number);
+            }
         }
     }
 }

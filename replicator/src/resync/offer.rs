@@ -77,7 +77,8 @@ pub fn agrees<D: Disk, M: Meta>(own: &Source<'_, D, M>, offer: &NodeStatus, begu
     let history = history(&own.store.meta).map_err(|error| ResyncError::Reported(chain(&error)))?;
     accepts(history, begun)?;
     let committed = own.ancestry()?;
-    let (relation, is_trusted) = (own.lineage.relation(offer.id), !offer.alone && !offer.recovering);
+    let relation = own.lineage.relation(offer.id);
+    let is_trusted = !offer.alone && !offer.recovering;
     ancestry::check(history, &committed, begun, relation, is_trusted)?;
     let logged = own.fingerprints(committed.with_log(own.log)?);
     ancestry::check_log(history, &logged, begun).inspect_err(|_| own.lineage.prove_fork(offer.id, None))

@@ -134,19 +134,19 @@ struct Pass {
 impl Pass {
     fn ask_for_hashes(&mut self, from: Bytes) -> Action {
         self.hashes_from = Some(from.clone());
-        let (session, to) = (self.session, Bytes::new());
+        let session = self.session;
+        let to = Bytes::new();
         Action::Keys(KeysRequest { session, from, to })
     }
 
     /// Adds an answer with hashes of the source's log entries to `pages`, and returns the next request. With these
     /// hashes, this node can recognise a fork of the third node's log. An older release sends none.
     fn take_hashes(&mut self, pages: &mut Vec<(Bytes, Bytes)>, answer: KeysAnswer) -> Result<Action, Stop> {
-        require(
-            answer
-                .pairs
-                .iter()
-                .all(|pair| pair.key.starts_with(entry_hashes::PREFIX)),
-        )?;
+        let are_hashes = answer
+            .pairs
+            .iter()
+            .all(|pair| pair.key.starts_with(entry_hashes::PREFIX));
+        require(are_hashes)?;
         pages.extend(answer.pairs.into_iter().map(|pair| (pair.key, pair.value)));
         if !answer.more {
             return Ok(Action::End(EndRequest { session: self.session }));
@@ -259,9 +259,12 @@ impl<D: Disk> Receiver<D> {
         };
         // Check that no committed entry is lost before anything is overwritten. The offer was checked too, but the
         // source may have changed since.
-        let (history, ancestry, hashes) = (target.history()?, target.ancestry()?, target.hashes()?);
+        let history = target.history()?;
+        let ancestry = target.ancestry()?;
+        let hashes = target.hashes()?;
         let record = stored_relations(&self.disk, &target.given_up().store)?.remove(&source.0);
-        ancestry::check(history, &ancestry, &begun, record.unwrap_or_default().relation, true).map_err(Stop::Retry)?;
+        let relation = record.unwrap_or_default().relation;
+        ancestry::check(history, &ancestry, &begun, relation, true).map_err(Stop::Retry)?;
         ancestry::check_log(history, &Fingerprints { ancestry, hashes }, &begun).map_err(Stop::Retry)?;
         if !target.begin_from(origin)? {
             return Err(Stop::Retry(ResyncError::OtherHistory));
@@ -357,7 +360,7 @@ impl<D: Disk> Receiver<D> {
             Event::Ended(ended) if ended.again => return Ok(None),
             Event::Ended(ended) => return self.end(pass, &ended).map(Some),
             Event::Failed(error) => return Err(Stop::Retry(error)),
-            Event::Ready | Event::Begun(_) => require(false)?,
+            Event::Ready | Event::Begun(_) => return Err(Stop::Retry(ResyncError::BadAnswer)),
         }
         self.next_request(target, pass).map(Some)
     }
@@ -365,11 +368,15 @@ impl<D: Disk> Receiver<D> {
     /// Returns the next request. The blocks of the keys just received come first, then the piece's remaining keys, then
     /// the next piece.
     fn next_request(&mut self, target: &mut Target<D, impl Meta>, pass: &mut Pass) -> Result<Action, Stop> {
-        let (session, mut blocks, mut ranges) = (pass.session, 0, Vec::new());
+        let session = pass.session;
+        let mut blocks = 0;
+        let mut ranges = Vec::new();
         while blocks < BLOCKS_AT_ONCE
             && let Some(Wanted { ino, blocks: range }) = pass.wanted.pop_front()
         {
-            let (ino, first, end) = (ino.0, range.start, range.end);
+            let ino = ino.0;
+            let first = range.start;
+            let end = range.end;
             blocks += end - first;
             ranges.push(proto::Range { ino, first, end });
             pass.missing.0.push_back((ino, range));
@@ -379,7 +386,8 @@ impl<D: Disk> Receiver<D> {
         }
         target.settled();
         let piece = pass.piece.as_ref().ok_or(Stop::Retry(ResyncError::BadAnswer))?;
-        let (keys, to) = (piece.keys, piece.to.clone());
+        let keys = piece.keys;
+        let to = piece.to.clone();
         if let Some(from) = pass.keys_from.clone() {
             return Ok(Action::Keys(KeysRequest { session, from, to }));
         }
@@ -390,7 +398,7 @@ impl<D: Disk> Receiver<D> {
     /// Validates keys from the source, stores them, and notes the blocks that must be fetched for them.
     fn take_keys(&self, target: &mut Target<D, impl Meta>, pass: &mut Pass, answer: KeysAnswer) -> Result<(), Stop> {
         let (Some(piece), Some(from)) = (&pass.piece, pass.keys_from.take()) else {
-            return require(false);
+            return Err(Stop::Retry(ResyncError::BadAnswer));
         };
         let next = answer.more.then_some(answer.next);
         require(next.as_ref().is_none_or(|next| *next > from))?;
@@ -398,7 +406,8 @@ impl<D: Disk> Receiver<D> {
         self.require_room(target, self.reserve / RESERVE_SHARE_TO_REMOVE)?;
         let pairs: Vec<(Bytes, Bytes)> = answer.pairs.into_iter().map(|pair| (pair.key, pair.value)).collect();
         let is_inside = |key: &Bytes| *key >= from && (to.is_empty() || key < to) && is_copied(key);
-        require(pairs.windows(2).all(|two| two[0].0 < two[1].0) && pairs.iter().all(|(key, _)| is_inside(key)))?;
+        let are_sorted = pairs.windows(2).all(|two| two[0].0 < two[1].0);
+        require(are_sorted && pairs.iter().all(|(key, _)| is_inside(key)))?;
         let wanted = target.take(&from, to, pairs)?;
         // Without room for the blocks, continue with the keys alone. That removes obsolete files, which may make room.
         if wanted.is_empty() || has_room(target, self.reserve)? {
@@ -453,7 +462,8 @@ impl<D: Disk> Receiver<D> {
         if has_room(target, keep_free)? {
             return Ok(());
         }
-        let (free, reserve) = (target.space()?.free, self.reserve);
+        let free = target.space()?.free;
+        let reserve = self.reserve;
         Err(Stop::Retry(ResyncError::DiskFull { free, reserve }))
     }
 }

@@ -293,7 +293,8 @@ impl Ending {
 
     pub fn step<D: Disk, M: Meta>(&mut self, source: &Source<'_, D, M>) -> Result<EndStep, ResyncError> {
         let Session { receiver, basis, .. } = self.session;
-        let (view, now_ms) = (source.view, source.now_ms);
+        let view = source.view;
+        let now_ms = source.now_ms;
         // The result includes the source's newest spans up to the end, because the receiver must later accept exactly
         // those entries.
         let done = |joined, term, leader| {
@@ -301,7 +302,8 @@ impl Ending {
             spans.extend(source.store.awaited_spans());
             spans.retain(|span| span.first.0 <= joined);
             spans.sort_by_key(|span| span.last);
-            let (source_tip, before_tip) = (spans.pop(), spans.pop());
+            let source_tip = spans.pop();
+            let before_tip = spans.pop();
             let joint = basis.joint(source.log, joined, term, leader);
             Ok(EndStep::Done(joint.map(|joint| Joint {
                 source_tip,
@@ -340,9 +342,11 @@ impl Ending {
             EndState::Marking { .. } => Ok(EndStep::Mark),
             EndState::Committing { term, index, until_ms } => {
                 if view.committed < index.0 {
-                    return (now_ms < until_ms)
-                        .then_some(EndStep::Wait)
-                        .ok_or(ResyncError::NoQuorum);
+                    return if now_ms < until_ms {
+                        Ok(EndStep::Wait)
+                    } else {
+                        Err(ResyncError::NoQuorum)
+                    };
                 }
                 // In another term, another entry may have that index.
                 if view.term != term {
