@@ -212,7 +212,11 @@ impl Driver {
         // A send fails only if the worker has ended after reporting why, or if its one pending request is enough.
         for action in actions {
             match action {
-                Action::Send(to, message) => drop(self.links.get(&to).map(|link| link.send(message))),
+                Action::Send(to, message) => {
+                    if let Some(link) = self.links.get(&to) {
+                        link.send(message);
+                    }
+                }
                 Action::Log(work) => drop(workers.log.send(work)),
                 Action::Apply(work) => drop(workers.apply.send(work)),
                 Action::RequestCheckpoint => drop(workers.checkpoint.try_send(())),
@@ -221,11 +225,11 @@ impl Driver {
                 Action::ReadEntries { wanted, peers } => {
                     // If a peer's queue is already filling up, the entries might only be dropped. Report an empty read
                     // instead.
-                    if peers
+                    let is_any_link_busy = peers
                         .iter()
                         .filter_map(|peer| self.links.get(peer))
-                        .any(Outgoing::is_busy)
-                    {
+                        .any(Outgoing::is_busy);
+                    if is_any_link_busy {
                         let nothing = Report::EntriesRead(wanted, Ok(Vec::new()));
                         self.follow_ups.push_back(Event::Worker(nothing));
                     } else {

@@ -325,7 +325,8 @@ impl Handle {
     /// dropped, because applying has stopped.
     async fn repair<T: Send + 'static>(&self, work: impl FnOnce(ReplyTo<T>) -> RepairWork) -> Option<T> {
         let (done, outcome) = channel::one();
-        let (work, ordered_in) = (work(done), None);
+        let work = work(done);
+        let ordered_in = None;
         self.send(Command::Repair { work, ordered_in });
         outcome.await.ok()
     }
@@ -363,10 +364,10 @@ impl Handle {
 
     /// Queues a read for repair. Returns it if there is no repairer or the queue is full.
     pub fn mend_read(&self, rotten: Rotten) -> Result<(), Rotten> {
-        let Some(menders) = self.repairer.get() else {
+        let Some(repairer) = self.repairer.get() else {
             return Err(rotten);
         };
-        menders.try_send(rotten).map_err(|full| match full {
+        repairer.try_send(rotten).map_err(|full| match full {
             mpsc::error::TrySendError::Full(rotten) | mpsc::error::TrySendError::Closed(rotten) => rotten,
         })
     }

@@ -63,7 +63,8 @@ impl Handle {
     /// Ends a pass of a resync on this node, the source, whose id is `own` (see [`Ending`]). Returns where the receiver
     /// continues in the log, or `None` if it needs another pass.
     pub async fn end_resync(&self, own: NodeId, session: Session) -> Result<Option<Joint>, ResyncError> {
-        let (mut ending, mut watch) = (Ending::new(own, session), self.view.clone());
+        let mut ending = Ending::new(own, session);
+        let mut watch = self.view.clone();
         loop {
             let step = ending.step(&self.source(&watch.take()))?;
             match step {
@@ -155,7 +156,8 @@ impl Receiver {
         })?;
         identity.must_be(&options.cluster_id, &options.node)?;
         let meta = Rocks::create(&options.store.join("meta"))?;
-        let (store, own) = ((disk.clone(), meta), options.own().0);
+        let store = (disk.clone(), meta);
+        let own = options.own().0;
         Ok(Self {
             target: begin_receiving(
                 store,

@@ -64,7 +64,15 @@ pub struct Progress {
     progressed_ms: u64,
     began_unix_ms: u64,
     /// The progress at two recent moments, the earlier one first. The pace is measured from the earlier one.
-    marks: [(u64, u64); 2],
+    marks: [Mark; 2],
+}
+
+/// How much of the current phase was done at one moment.
+#[derive(Clone, Copy, Default)]
+struct Mark {
+    /// The moment, in CLOCK_BOOTTIME.
+    at_ms: u64,
+    done: u64,
 }
 
 /// The progress, shared between the task that runs the resync and those that report status.
@@ -76,7 +84,7 @@ impl Default for Shown {
         Self(Mutex::new(Progress {
             preparing: Some((0, 0)),
             progressed_ms: now_ms,
-            marks: [(now_ms, 0); 2],
+            marks: [Mark { at_ms: now_ms, done: 0 }; 2],
             began_unix_ms: unix_ms(),
             ..Progress::default()
         }))
@@ -106,9 +114,12 @@ impl Shown {
         let mut inner = self.inner();
         let now_ms = boottime_ms();
         source.clone_into(&mut inner.source);
-        (inner.keys, inner.keys_total) = (0, keys);
-        (inner.position, inner.inodes, inner.share_done) = (None, inodes, 0.0);
-        inner.marks = [(now_ms, 0); 2];
+        inner.keys = 0;
+        inner.keys_total = keys;
+        inner.position = None;
+        inner.inodes = inodes;
+        inner.share_done = 0.0;
+        inner.marks = [Mark { at_ms: now_ms, done: 0 }; 2];
         inner.preparing = None;
         if inner.trouble.is_none() {
             inner.passes += 1;
@@ -198,8 +209,10 @@ impl Progress {
     /// Records the time of some progress, and starts a new period for the pace when one is due.
     fn record_progress(&mut self, now_ms: u64) {
         self.progressed_ms = now_ms;
-        if now_ms >= self.marks[1].0 + PACE_PERIOD_MS {
-            self.marks = [self.marks[1], (now_ms, self.done().0)];
+        let [_, newer] = self.marks;
+        if now_ms >= newer.at_ms + PACE_PERIOD_MS {
+            let (done, _) = self.done();
+            self.marks = [newer, Mark { at_ms: now_ms, done }];
         }
     }
 
@@ -207,8 +220,9 @@ impl Progress {
     /// progress.
     fn left_ms(&self, now_ms: u64) -> u64 {
         let (done, all) = self.done();
-        let (since_ms, before) = self.marks[0];
-        let (gained, took_ms) = (done.saturating_sub(before), now_ms.saturating_sub(since_ms));
+        let [older, _] = self.marks;
+        let gained = done.saturating_sub(older.done);
+        let took_ms = now_ms.saturating_sub(older.at_ms);
         if done.saturating_mul(100) < all || gained == 0 {
             return 0;
         }
@@ -322,7 +336,7 @@ mod tests {
             source: "n1".into(),
             keys: 250,
             keys_total: 1000,
-            marks: [(1000, 0); 2],
+            marks: [Mark { at_ms: 1000, done: 0 }; 2],
             ..Progress::default()
         };
         assert_eq!(progress.left_ms(2000), 3000);
@@ -402,7 +416,7 @@ mod tests {
         let left = pace(&mut progress, 60_000, 560);
         assert!((400_000..500_000).contains(&left), "{left}");
         progress.preparing = Some((10, 100));
-        progress.marks = [(0, 0); 2];
+        progress.marks = [Mark { at_ms: 0, done: 0 }; 2];
         let notice = progress.notice();
         assert!(notice.what.contains("10 of 100, about "), "{}", notice.what);
     }

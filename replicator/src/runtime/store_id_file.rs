@@ -24,7 +24,8 @@ impl StoreIds {
         };
         let (revisions, queue) = channel();
         let saved = Arc::new(AtomicU64::new(0));
-        let (path, progress) = (file.clone(), saved.clone());
+        let path = file.clone();
+        let progress = saved.clone();
         let thread = std::thread::Builder::new().name("hf-peers".into());
         let saver = FileSaver {
             revisions: Some(revisions),

@@ -59,11 +59,13 @@ impl Threads {
         let (to_probe, probe_requests) = sync_channel(1);
         let (to_keys, keys_work) = crossbeam_channel::unbounded();
         let (to_entries, entries_work) = channel();
-        let (to_node, requests) = (reports.clone(), to_checkpoint.clone());
+        let to_node = reports.clone();
+        let requests = to_checkpoint.clone();
         let log = spawn("hf-log", move || run_log(log, &log_work, &requests, &to_node))?;
         let to_node = reports.clone();
         let apply = spawn("hf-apply", move || run_apply(apply, &apply_work, &to_node))?;
-        let (to_node, trims) = (reports.clone(), to_log.clone());
+        let to_node = reports.clone();
+        let trims = to_log.clone();
         let checkpoint = spawn("hf-checkpoint", move || {
             run_checkpoints(checkpoint, &checkpoint_requests, &trims, &to_node);
         })?;
@@ -115,7 +117,8 @@ fn spawn_reader<T>(
     reports: &Reports,
     read: impl Fn(&Reader<RealDisk, Rocks>, T) -> Report + Send + 'static,
 ) -> Result<JoinHandle<()>, ReplicaError> {
-    let (reader, reports) = (reader.clone(), reports.clone());
+    let reader = reader.clone();
+    let reports = reports.clone();
     spawn(name, move || {
         for item in work {
             if reports.send(read(&reader, item)).is_err() {
@@ -150,14 +153,18 @@ fn run_log(
             worker.push(work);
         }
         // Take everything that has arrived meanwhile, so that the next batch shares one sync.
-        queue.try_iter().for_each(|work| worker.push(work));
+        for work in queue.try_iter() {
+            worker.push(work);
+        }
     }
 }
 
 /// Applies entries while there are any, and otherwise waits for work. On a full disk it tries again periodically.
 fn run_apply(mut worker: ApplyWorker<RealDisk, Rocks>, queue: &Receiver<ApplyWork>, reports: &Reports) {
     loop {
-        queue.try_iter().for_each(|work| worker.push(work));
+        for work in queue.try_iter() {
+            worker.push(work);
+        }
         let mut pace = ApplyPace::new();
         let next = match worker.step_paced(&mut |report| drop(reports.send(report)), &mut || pace.rest_if_due()) {
             ApplyProgress::Worked => continue,
@@ -195,7 +202,10 @@ fn run_checkpoints(
                 }
                 drop(log.send(LogWork::Trim(done.trim_to)));
             }
-            Err(error) => return drop(reports.send(Report::CheckpointFailed(error))),
+            Err(error) => {
+                drop(reports.send(Report::CheckpointFailed(error)));
+                return;
+            }
         }
     }
 }

@@ -203,10 +203,8 @@ pub(super) async fn accept(
     caller: Caller<'_>,
 ) -> io::Result<Hello> {
     let theirs = read_hello(stream, |_| {}).await?;
-    let (fault, address_fault) = (
-        refusal_reason(local, &theirs, Some(caller.name)),
-        wrong_address(local, &theirs, caller.address),
-    );
+    let fault = refusal_reason(local, &theirs, Some(caller.name));
+    let address_fault = wrong_address(local, &theirs, caller.address);
     let is_removed = local.peers.iter().any(|peer| peer.id == theirs.id) && local.reach.address(theirs.id).is_none();
     // Decide whether the caller is a former member. A key that is only marked as replaced still works at the configured
     // address.
@@ -285,7 +283,8 @@ pub(super) async fn open(
     if let Ok(speaks) = agreed_version(local, &theirs)
         && theirs.protocol != local.protocol
     {
-        let (peer, version) = (&theirs.node, &theirs.version);
+        let peer = &theirs.node;
+        let version = &theirs.version;
         tracing::info!(
             peer,
             version,

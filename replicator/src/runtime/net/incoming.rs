@@ -57,7 +57,8 @@ type Callers = HashMap<u64, Rc<Notify>>;
 /// Accepts connections for as long as the loop runs.
 pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, callers: Callers, to_loop: ToLoop) {
     let permits = |count| Arc::new(tokio::sync::Semaphore::new(count));
-    let (peer_permits, other_permits) = (permits(PEER_HANDSHAKES_MAX), permits(OTHER_HANDSHAKES_MAX));
+    let peer_permits = permits(PEER_HANDSHAKES_MAX);
+    let other_permits = permits(OTHER_HANDSHAKES_MAX);
     let logged = Rc::new(RefCell::new(LoggedRefusals::default()));
     loop {
         let (stream, address) = tokio::select! {
@@ -77,12 +78,11 @@ pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, callers: Ca
         let Ok(permit) = permits.clone().try_acquire_owned() else {
             continue;
         };
-        let (acceptor, local, to_loop) = (
-            TlsAcceptor::from(local.reach.now().tls.server.clone()),
-            local.clone(),
-            to_loop.clone(),
-        );
-        let (logged, callers) = (logged.clone(), callers.clone());
+        let acceptor = TlsAcceptor::from(local.reach.now().tls.server.clone());
+        let local = local.clone();
+        let to_loop = to_loop.clone();
+        let logged = logged.clone();
+        let callers = callers.clone();
         tokio::task::spawn_local(async move {
             if let Err(error) = serve(stream, acceptor, &local, &callers, to_loop, permit).await
                 && logged

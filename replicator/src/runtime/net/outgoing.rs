@@ -65,7 +65,8 @@ impl Outgoing {
     pub(crate) fn start(remote: Remote, local: Arc<Local>, to_loop: ToLoop) -> Self {
         let (queue, messages) = mpsc::channel(QUEUE_MESSAGES);
         let (urgent, urgent_messages) = mpsc::channel(QUEUE_MESSAGES);
-        let (bytes, up) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
+        let bytes = Rc::new(Cell::new(0));
+        let up = Rc::new(Cell::new(false));
         let called = Rc::new(Notify::new());
         let link = Link {
             reach: local.reach.clone(),
@@ -188,7 +189,8 @@ impl Dialer {
             stalled_checks = if is_stalled() { stalled_checks + 1 } else { 0 };
             // One check is not enough, because the data may have been sent just now, after an idle time. It is enough
             // if the peer has just reconnected, which confirms an outage.
-            if stalled_checks < if is_called { 1 } else { 2 } {
+            let checks_needed = if is_called { 1 } else { 2 };
+            if stalled_checks < checks_needed {
                 continue;
             }
             // Dial until the peer answers, unless the old connection recovers first.
@@ -238,8 +240,10 @@ struct Link {
 impl Link {
     /// Connects, sends until the connection breaks, reports why, and starts again. It returns when the loop has ended.
     async fn run(mut self) {
-        let (dialer, peer) = (self.dialer.clone(), self.dialer.remote.id);
-        let (mut pause, mut eager_until_ms) = (RETRY_FIRST, 0);
+        let dialer = self.dialer.clone();
+        let peer = self.dialer.remote.id;
+        let mut pause = RETRY_FIRST;
+        let mut eager_until_ms = 0;
         loop {
             let destination = self.reach.address(peer);
             let is_eager = boottime_ms() < eager_until_ms;
@@ -310,7 +314,8 @@ impl Link {
     async fn serve(&mut self, stream: Stream, destination: Option<SocketAddr>) -> io::Result<()> {
         let (mut read, mut write) = tokio::io::split(stream);
         let mut nothing = [0; 1];
-        let (mut reach, dialer) = (self.reach.clone(), self.dialer.clone());
+        let mut reach = self.reach.clone();
+        let dialer = self.dialer.clone();
         let mut reconnect = std::pin::pin!(dialer.local.lineage.reconnect.notified());
         loop {
             tokio::select! {
@@ -365,7 +370,8 @@ impl Link {
     /// Writes `first` and all queued messages, then flushes once. If the link has a rate limit, it flushes after each
     /// message and splits large ones, so that no buffer fills ahead of a heartbeat.
     async fn write(&mut self, stream: &mut (impl AsyncWrite + Unpin), first: PeerMessage) -> io::Result<()> {
-        let (mut next, is_limited_link) = (Some(first), self.reach.is_limited(self.dialer.remote.id));
+        let mut next = Some(first);
+        let is_limited_link = self.reach.is_limited(self.dialer.remote.id);
         while let Some(message) = next {
             if !message.may_pass() {
                 self.bytes.set(self.bytes.get().saturating_sub(message.size()));

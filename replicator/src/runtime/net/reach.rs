@@ -61,7 +61,8 @@ impl Reachable {
 
     /// Keeps a connection's rate at the current limit. It completes only with an error.
     pub(super) async fn apply_rate_limit(mut self, socket: BorrowedFd<'_>, peer: IpAddr) -> std::io::Error {
-        let (wanted, mut applied) = (|reach: &Reach| reach.rate_limit?.towards(peer), None);
+        let wanted = |reach: &Reach| reach.rate_limit?.towards(peer);
+        let mut applied = None;
         loop {
             self.until(|reach| wanted(reach) != applied).await;
             applied = wanted(&self.now());

@@ -33,11 +33,14 @@ impl RetiredKeys {
 
     pub(super) fn state(&self, certificate: &CertificateDer<'_>) -> KeyState {
         let former = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        let state = || former.get(&(node_name(certificate)?, key_fingerprint(certificate)?));
-        (!former.is_empty())
-            .then(state)
-            .flatten()
-            .map_or(KeyState::Valid, |state| *state)
+        if !former.is_empty()
+            && let Some(name) = node_name(certificate)
+            && let Some(fingerprint) = key_fingerprint(certificate)
+            && let Some(state) = former.get(&(name, fingerprint))
+        {
+            return *state;
+        }
+        KeyState::Valid
     }
 
     pub fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
@@ -50,7 +53,10 @@ impl RetiredKeys {
 /// A client with a retired key is not refused here but in the handshake after TLS, so that it learns the reason and
 /// whether it must stop serving.
 #[derive(Debug)]
-pub(super) struct ServerVerifier(pub(super) Arc<Verifier>, pub(super) RetiredKeys);
+pub(super) struct ServerVerifier {
+    pub(super) cluster: Arc<Verifier>,
+    pub(super) retired: RetiredKeys,
+}
 
 impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
@@ -61,12 +67,12 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.1.contains(own) {
+        if self.retired.contains(own) {
             return Err(Error::General(
                 "the machine at this address was replaced, and its key is retired".into(),
             ));
         }
-        self.0.verify_server_cert(own, chain, name, ocsp, now)
+        self.cluster.verify_server_cert(own, chain, name, ocsp, now)
     }
 
     fn verify_tls12_signature(
@@ -75,7 +81,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
+        self.cluster.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -84,10 +90,10 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
+        self.cluster.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.cluster.supported_verify_schemes()
     }
 }

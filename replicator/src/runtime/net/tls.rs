@@ -52,7 +52,10 @@ impl Tls {
             .and_then(|builder| {
                 builder
                     .dangerous()
-                    .with_custom_certificate_verifier(Arc::new(ServerVerifier(verifier, retired.clone())))
+                    .with_custom_certificate_verifier(Arc::new(ServerVerifier {
+                        cluster: verifier,
+                        retired: retired.clone(),
+                    }))
                     .with_client_auth_cert(chain, private)
             })
             .map_err(|error| failed(cert, &error))?;
