@@ -145,8 +145,9 @@ pub(super) fn runs(differences: &[Difference<BlockId>]) -> Vec<&[Difference<Bloc
     differences.chunk_by(follows).collect()
 }
 
-/// Returns the sets of nodes that agree, and the divergent node, when some nodes answered with an error. `compared` selects
-/// what is compared. Each node with an error is a set of its own, and is the divergent node if the other two agree.
+/// Returns the sets of nodes that agree, and the divergent node, when some nodes answered with an error. `compared`
+/// selects what is compared. Each node with an error is a set of its own, and is the divergent node if the other two
+/// agree.
 pub(super) fn faults<T: Ord>(answers: &Answers, compared: impl Fn(&Found) -> T) -> (Vec<Vec<NodeId>>, Option<NodeId>) {
     let mut groups = BTreeMap::<T, Vec<NodeId>>::new();
     let mut failed = Vec::new();

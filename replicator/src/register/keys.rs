@@ -37,8 +37,8 @@ pub enum KeyState {
     Retired,
 }
 
-/// The keys that are not `Valid`, by node and fingerprint. An outside issuer may certify one key for several nodes, and it
-/// then stays valid for the others.
+/// The keys that are not `Valid`, by node and fingerprint. An outside issuer may certify one key for several nodes, and
+/// it then stays valid for the others.
 pub type FormerKeys = BTreeMap<(String, String), KeyState>;
 
 pub fn former_keys(copy: &Orders) -> FormerKeys {

@@ -11,8 +11,8 @@ use holdfast_storage::store::identity::Identity;
 
 /// Begins or continues the resync of the store of the node `own`.
 ///
-/// `has_valid_checksums` is true if the store's checksums are known to match its files. Otherwise they are recomputed, and `report_progress`
-/// receives the number of files read so far and their total.
+/// `has_valid_checksums` is true if the store's checksums are known to match its files. Otherwise they are recomputed,
+/// and `report_progress` receives the number of files read so far and their total.
 ///
 /// The store keeps its last consistent state while more than `reserve` bytes are free. A divergent store keeps nothing,
 /// because its state is known to be wrong.

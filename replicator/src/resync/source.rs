@@ -147,7 +147,8 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
         view.needs_copy(node.0) || (self.is_recovering && view.peers.get(&node.0).is_some_and(is_behind))
     }
 
-    /// Begins a pass and keeps the log for it. `is_divergent` says that this replica is known to differ from the others.
+    /// Begins a pass and keeps the log for it. `is_divergent` says that this replica is known to differ from the
+    /// others.
     pub fn begin(&self, receiver: NodeId, request: &BeginRequest, is_divergent: bool) -> Result<Session, ResyncError> {
         // A divergent source would put its wrong data on two nodes.
         if is_divergent {
@@ -384,8 +385,8 @@ mod tests {
         assert!(!is_covered(&empty, true, empty.last), "nothing to give");
     }
 
-    /// The receiver gets changes from beyond the end of such a source's log, and is not consistent before it has applied
-    /// their entries.
+    /// The receiver gets changes from beyond the end of such a source's log, and is not consistent before it has
+    /// applied their entries.
     #[test]
     fn a_resync_from_a_node_that_was_just_resynced_ends_no_earlier_than_that_one() {
         let node = resynced_node();

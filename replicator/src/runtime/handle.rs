@@ -264,7 +264,8 @@ impl Handle {
         self.send(Command::Agent(facts));
     }
 
-    /// Gives the active role to the named standby, or to the most up-to-date one, and returns the new active node's name.
+    /// Gives the active role to the named standby, or to the most up-to-date one, and returns the new active node's
+    /// name.
     pub async fn switch_over(&self, to: Option<String>) -> Result<String, SwitchoverError> {
         let (done, outcome) = channel::one();
         self.send(Command::Switchover { to, done });

@@ -141,8 +141,8 @@ impl Receiver {
 
     /// Locks and opens the store, and marks it as being resynced.
     ///
-    /// `has_valid_checksums` is `Handle::is_sound` of the replica that ran on the store. If the checksums must be recomputed, `report_progress`
-    /// receives the number of files read so far and their total.
+    /// `has_valid_checksums` is `Handle::is_sound` of the replica that ran on the store. If the checksums must be
+    /// recomputed, `report_progress` receives the number of files read so far and their total.
     pub fn open(
         options: &Options,
         has_valid_checksums: bool,

@@ -223,8 +223,8 @@ impl Replica {
         !self.driver.is_finished()
     }
 
-    /// Stops the node, syncs the log, and applies and checkpoints what is committed. It leaves the clean-stop mark unless
-    /// this node may still lack entries that it had confirmed.
+    /// Stops the node, syncs the log, and applies and checkpoints what is committed. It leaves the clean-stop mark
+    /// unless this node may still lack entries that it had confirmed.
     pub fn stop(self) -> Result<(), ReplicaError> {
         self.handle.stop();
         // Stop the watchdog before waiting. The ticks end now, and syncing what is left may take long.

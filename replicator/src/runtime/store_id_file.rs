@@ -1,4 +1,5 @@
-//! Keeps the peers' store ids in the file `peers`. A thread of its own writes it, so that the node never waits for the disk.
+//! Keeps the peers' store ids in the file `peers`. A thread of its own writes it, so that the node never waits for the
+//! disk.
 
 use crate::node::store_ids::{Saver, StoreIds};
 use holdfast_config::atomic_file;

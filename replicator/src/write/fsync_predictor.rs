@@ -38,8 +38,8 @@ pub struct FsyncPredictor {
 }
 
 impl FsyncPredictor {
-    /// Records a change to a file. `is_at_start` is true for a write at offset 0, which suggests that the file is new. Only
-    /// such writes use up the prediction for new files, so a recorder's constant appends do not affect it.
+    /// Records a change to a file. `is_at_start` is true for a write at offset 0, which suggests that the file is new.
+    /// Only such writes use up the prediction for new files, so a recorder's constant appends do not affect it.
     pub fn changed(&mut self, ino: Ino, is_at_start: bool) {
         let is_expected_if_new = is_at_start && self.new_file_credit > 0;
         let expected = self.count_change(ino).unwrap_or(is_expected_if_new);

@@ -375,7 +375,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             Wait::Sequenced => answer(Ok(())),
             Wait::Received if is_one_by_one => {
                 self.awaiting_predicted_commit
-                    .push(index.0, request.deadline_ms, answer)
+                    .push(index.0, request.deadline_ms, answer);
             }
             Wait::Received => self.awaiting_receipt.push(index.0, request.deadline_ms, answer),
             Wait::Committed => {
@@ -387,7 +387,8 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         }
     }
 
-    /// Answers when all current changes in the scope are durable on a quorum. `last_index` is the last index of the log.
+    /// Answers when all current changes in the scope are durable on a quorum. `last_index` is the last index of the
+    /// log.
     pub fn sync(&mut self, scope: Scope, last_index: u64, deadline_ms: u64, answer: Answer) {
         let (index, file) = match scope {
             Scope::All => (last_index, None),

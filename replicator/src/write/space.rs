@@ -72,8 +72,8 @@ impl Floors {
     }
 }
 
-/// Returns the free bytes above the reserve, or less if inodes are scarcer. A share of the volume's inodes counts as the
-/// same share of its bytes.
+/// Returns the free bytes above the reserve, or less if inodes are scarcer. A share of the volume's inodes counts as
+/// the same share of its bytes.
 pub fn headroom(space: Space, reserve: u64) -> u64 {
     space
         .above(reserve)
@@ -145,8 +145,8 @@ impl Demand {
         }
     }
 
-    /// Returns true if the operation is allowed below the reserve. A database that cannot overwrite its files can neither
-    /// shut down nor start, and a refused page of a mapping is lost when the kernel reclaims it.
+    /// Returns true if the operation is allowed below the reserve. A database that cannot overwrite its files can
+    /// neither shut down nor start, and a refused page of a mapping is lost when the kernel reclaims it.
     pub(super) fn fits_reserve(self, is_spent: bool) -> bool {
         match self {
             Self::Nothing => true,

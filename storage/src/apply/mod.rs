@@ -246,8 +246,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     fn commit(&mut self, index: LogIndex, pause: &mut dyn FnMut()) -> Result<(), StoreError> {
         // Write the data first, because that computes the checksums that belong in the batch.
         self.write_all_queued(pause)?;
-        // Save the list of unverified blocks, whose checksums did not match during redo (see `load_block`), before the new
-        // checksums are stored. After that, a second redo no longer sees the mismatches.
+        // Save the list of unverified blocks, whose checksums did not match during redo (see `load_block`), before the
+        // new checksums are stored. After that, a second redo no longer sees the mismatches.
         self.store.unverified.save(self.store.data.disk())?;
         // Build one batch, so that the keys, the checksums, the digest and the applied index always change together.
         // The digest is updated before the batch is written, because it needs the old values.

@@ -417,8 +417,8 @@ impl<D: Disk, M: Meta> Store<D, M> {
         }))
     }
 
-    /// Rereads one block until it is intact, or fails with `InFlux` or `Rot`. `rereads` counts the attempts of the whole
-    /// request.
+    /// Rereads one block until it is intact, or fails with `InFlux` or `Rot`. `rereads` counts the attempts of the
+    /// whole request.
     fn wait_until_intact(
         &self,
         ino: Ino,

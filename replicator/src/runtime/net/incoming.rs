@@ -143,7 +143,8 @@ async fn read_all(mut stream: impl AsyncRead + Unpin, from: u64, lineage: &Linea
     loop {
         let (frame, payload) = match reader.read(&mut stream).await {
             Ok(read) => read,
-            // The peer is stopping or restarting, which the outgoing connection reports, or has replaced this connection.
+            // The peer is stopping or restarting, which the outgoing connection reports, or has replaced this
+            // connection.
             Err(error)
                 if matches!(
                     error.kind(),

@@ -1,7 +1,7 @@
 //! Makes the kernel ask for a peer's MAC address again.
 //!
-//! The kernel forgets its neighbours when a link loses its carrier. It then asks once a second, and holds all packets to
-//! the peer until the next request, however early the link returns.
+//! The kernel forgets its neighbours when a link loses its carrier. It then asks once a second, and holds all packets
+//! to the peer until the next request, however early the link returns.
 
 use futures::TryStreamExt as _;
 use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState};
