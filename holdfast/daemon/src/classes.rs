@@ -29,9 +29,9 @@ pub(crate) fn list(local: &LocalNode) -> Result<Classes, ReadError> {
     }
     given.sort_by(|one, other| one.path.cmp(&other.path));
     let mut configured = Vec::new();
-    let current = local.live.now();
+    let current = local.live.current();
     for (rule, found) in current.config.classes.iter().zip(class_rules(&current.config).iter()) {
-        let is = match at(store, &found.path) {
+        let actual_class = match class_at(store, &found.path) {
             Ok(class) => class.name().to_owned(),
             Err(ReadError::Refused(_)) => String::new(),
             Err(error) => return Err(error),
@@ -39,7 +39,7 @@ pub(crate) fn list(local: &LocalNode) -> Result<Classes, ReadError> {
         configured.push(ConfiguredClass {
             path: crate::escape::path(&rule.path),
             class: rule.class.clone(),
-            is,
+            is: actual_class,
         });
     }
     Ok(Classes {
@@ -48,8 +48,8 @@ pub(crate) fn list(local: &LocalNode) -> Result<Classes, ReadError> {
         configured,
         active: local.active().unwrap_or_default(),
         asked: local.node().name.clone(),
-        keep_newer: local.live.now().config.recordings.restore_keeps_newer.clone(),
-        write_behind: local.live.now().config.recordings.write_behind,
+        keep_newer: local.live.current().config.recordings.restore_keeps_newer.clone(),
+        write_behind: local.live.current().config.recordings.write_behind,
     })
 }
 
@@ -57,7 +57,7 @@ fn unix_ms(time: Time) -> u64 {
     u64::try_from(time.secs).unwrap_or(0) * 1000 + u64::from(time.nanos) / 1_000_000
 }
 
-fn at(store: &RealStore, path: &[Bytes]) -> Result<Class, ReadError> {
+fn class_at(store: &RealStore, path: &[Bytes]) -> Result<Class, ReadError> {
     let mut inode = store.inode(Ino::ROOT)?;
     let mut ino = Ino::ROOT;
     for name in path {

@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use crate::local::LocalNode;
 use crate::peers::PeerError;
 use crate::peers::Peers;
-use crate::peers::asking;
+use crate::peers::calling_peer_id;
 use crate::sync::lock;
 
 const RETRY: Duration = Duration::from_millis(500);
@@ -105,7 +105,7 @@ impl Connections for ConnectionsService {
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        asking(&self.local, &request, None)?;
+        calling_peer_id(&self.local, &request, None)?;
         let (mut own, (lists, stream)) = (self.own.subscribe(), mpsc::channel(1));
         tokio::spawn(async move {
             // A slow peer skips lists, because the newest one is read only when there is room for it.

@@ -3,7 +3,7 @@
 use crate::local::LocalNode;
 use crate::orders::Register;
 use crate::peers::forward;
-use crate::peers::{Peers, admit, asking};
+use crate::peers::{Peers, admit, calling_peer_id};
 use crate::repair::Repairer;
 use crate::status::Sources;
 use crate::sync::blocking;
@@ -32,7 +32,7 @@ type Events<T> = ReceiverStream<Result<T, Status>>;
 
 impl ControlService {
     /// Returns a client for the active node, or `None` if this node is the active one.
-    fn elsewhere(&self) -> Result<Option<ControlClient<tonic::transport::Channel>>, Status> {
+    fn client_for_active_peer(&self) -> Result<Option<ControlClient<tonic::transport::Channel>>, Status> {
         let active = self
             .local
             .active()
@@ -68,7 +68,7 @@ impl Control for ControlService {
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<Self::CheckStream>, Status> {
         admit(&self.local.live, &request)?;
         let (events, stream) = mpsc::channel(64);
-        match self.elsewhere()? {
+        match self.client_for_active_peer()? {
             None => {
                 tokio::spawn(check::run(self.repairer.clone(), request.into_inner(), events));
             }
@@ -80,7 +80,7 @@ impl Control for ControlService {
     /// Lists the classes in the active node's replica. If no node is active, it uses this node's replica.
     async fn list_classes(&self, request: Request<ListClassesRequest>) -> Result<Response<Classes>, Status> {
         admit(&self.local.live, &request)?;
-        if let Ok(Some(mut active)) = self.elsewhere() {
+        if let Ok(Some(mut active)) = self.client_for_active_peer() {
             let answer = active.list_classes(request.into_inner()).await?.into_inner();
             return Ok(Response::new(Classes {
                 mount_path: self.local.config.mount.path.display().to_string(),
@@ -98,11 +98,11 @@ impl Control for ControlService {
         &self,
         request: Request<ConfigurationRequest>,
     ) -> Result<Response<Configuration>, Status> {
-        asking(&self.local, &request, None)?;
+        calling_peer_id(&self.local, &request, None)?;
         let file = self.local.config.file.clone();
         let configuration = blocking(move || host::files::configuration(&file)).await?;
         let configuration = configuration.map_err(|error| Status::internal(format!("{error:#}")))?;
-        let revision = self.local.live.now().cluster.revision;
+        let revision = self.local.live.current().cluster.revision;
         Ok(Response::new(Configuration {
             revision,
             ..configuration
@@ -130,7 +130,7 @@ impl Control for ControlService {
             return Err(Status::failed_precondition(why));
         }
         let (events, stream) = mpsc::channel(64);
-        match self.elsewhere()? {
+        match self.client_for_active_peer()? {
             None => {
                 let (local, peers) = (self.local.clone(), self.peers.clone());
                 tokio::spawn(crate::switchover::run(

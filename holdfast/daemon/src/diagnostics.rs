@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 
 use crate::local::LocalNode;
 use crate::peers::admit;
-use crate::peers::asking;
+use crate::peers::calling_peer_id;
 use crate::preflight::network::{connect, route_mtu};
 
 #[derive(Clone)]
@@ -25,8 +25,8 @@ impl Diagnostics for DiagnosticsService {
     }
 
     async fn connect_back(&self, request: Request<ConnectBackRequest>) -> Result<Response<ConnectBackAnswer>, Status> {
-        let name = self.0.name_of(asking(&self.0, &request, None)?);
-        let current = self.0.live.now();
+        let name = self.0.name_of(calling_peer_id(&self.0, &request, None)?);
+        let current = self.0.live.current();
         let caller = current
             .node(&name)
             .ok_or_else(|| Status::not_found("the caller is not in the configuration"))?;

@@ -30,7 +30,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_EVERY: Duration = Duration::from_millis(50);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const MARKER_WITHIN: Duration = Duration::from_secs(30);
 /// How long the new active node may take to mount and to add the VIP. The units' start timeouts are added to this.
@@ -150,7 +150,7 @@ async fn conduct(service: DrillService, dry_run: bool, events: Events) {
     // Until this node is a standby again, its absence is still a part of the drill.
     let deadline_ms = boottime_ms() + REJOINS_WITHIN_MS;
     while !dry_run && has_passed && !has_rejoined(&drill.local) && boottime_ms() < deadline_ms {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_EVERY).await;
     }
     drill.local.drills.fetch_sub(1, Ordering::SeqCst);
     end_unless_running(&drill.local, &drill.register);
@@ -189,7 +189,7 @@ impl Run {
                 return Err(refusal(why));
             }
         };
-        self.say(format!(
+        self.report_step(format!(
             "{from} has written a test file and is now cut off from the other nodes."
         ));
         if let Err(why) = self.follow(term, isolated_ms).await {
@@ -218,7 +218,7 @@ impl Run {
         self.local.handle.drill(false).await.map_err(|why| why.to_string())
     }
 
-    fn say(&self, step: String) {
+    fn report_step(&self, step: String) {
         // The drill continues even if the caller has disconnected.
         let _ = self.events.try_send(Ok(DrillEvent { step, result: None }));
     }
@@ -226,14 +226,14 @@ impl Run {
     /// Waits until a node that was elected after `term` has completed all phases of the failover. The first winner may
     /// pass the role on, so this function always watches the current leader.
     async fn follow(&mut self, term: u64, isolated_ms: u64) -> Result<(), String> {
-        let config = self.local.live.now().config.clone();
+        let config = self.local.live.current().config.clone();
         let starts: Duration = config.units.iter().map(|unit| unit.start_timeout).sum();
         let (began_ms, mut limit) = (boottime_ms(), SERVING_WITHIN + starts);
         let expects_pbx = !config.units.is_empty() && !self.register.is_on(Key::Stop);
         let lease_left_ms = self.local.view().lease_until_ms.saturating_sub(began_ms);
         let mut missing = "no node was elected";
         while boottime_ms() < began_ms + isolated_ms + limit.as_millis() as u64 {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_EVERY).await;
             if self.local.is_active() && boottime_ms() > began_ms + isolated_ms {
                 return Err(format!(
                     "no other node took over, and {} is active again",
@@ -248,7 +248,7 @@ impl Run {
                 continue;
             };
             if self.result.to != status.name {
-                self.say(format!("{} has taken over.", status.name));
+                self.report_step(format!("{} has taken over.", status.name));
                 self.result.to = status.name;
             }
             // vip-agent extends the timeout of a start that makes progress and aborts any other start, so the drill
@@ -256,16 +256,16 @@ impl Run {
             let is_starting = status
                 .agent
                 .iter()
-                .flat_map(|it| &it.units)
+                .flat_map(|agent| &agent.units)
                 .any(|unit| unit.state() == UnitState::Starting);
             if is_starting {
                 let elapsed = Duration::from_millis(boottime_ms() - began_ms);
                 limit = limit.max(elapsed.min(starts + START_EXTENSION_MAX) + SERVING_WITHIN);
             }
-            let lacks = lacks(&failover, config.vip.is_some(), expects_pbx);
+            let missing_phase = missing_phase(&failover, config.vip.is_some(), expects_pbx);
             let (vip_ms, units_ms) = (failover.vip_ms, if expects_pbx { failover.units_ms } else { 0 });
             self.result.failover = Some(Failover { units_ms, ..failover });
-            match lacks {
+            match missing_phase {
                 None => {
                     // The VIP goes with the lease. The phases count from the last message of this node.
                     let silence_ms = units_ms.max(vip_ms).saturating_sub(lease_left_ms);
@@ -281,7 +281,7 @@ impl Run {
 
     async fn successor_status(&self) -> Option<NodeStatus> {
         let leader = self.local.active().filter(|name| *name != self.result.from)?;
-        self.peers.fresh(&leader).await
+        self.peers.fresh_status(&leader).await
     }
 
     async fn verify_marker(&self) -> Result<bool, String> {
@@ -301,7 +301,7 @@ impl Run {
     }
 }
 
-fn lacks(failover: &Failover, expects_vip: bool, expects_pbx: bool) -> Option<&'static str> {
+fn missing_phase(failover: &Failover, expects_vip: bool, expects_pbx: bool) -> Option<&'static str> {
     if expects_vip && failover.vip_ms == 0 {
         Some("the new active node did not add the VIP")
     } else if expects_pbx && failover.units_ms == 0 {

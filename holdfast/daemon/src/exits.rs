@@ -9,14 +9,14 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 use crate::local::LocalNode;
-use crate::peers::asking;
+use crate::peers::calling_peer_id;
 
 pub(crate) struct ExitService(pub(crate) Arc<LocalNode>);
 
 #[tonic::async_trait]
 impl Exits for ExitService {
     async fn report(&self, request: Request<ExitNotice>) -> Result<Response<ExitAnswer>, Status> {
-        let peer = asking(&self.0, &request, None)?;
+        let peer = calling_peer_id(&self.0, &request, None)?;
         let ExitNotice { boot, term } = request.into_inner();
         let name = self.0.name_of(peer);
         tracing::warn!(

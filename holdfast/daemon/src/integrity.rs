@@ -25,7 +25,7 @@ pub(crate) struct Integrity {
 
 /// The result of the active node's last comparison, if the replicas differed.
 pub(crate) struct Divergence {
-    pub(crate) odd_one_out: Option<String>,
+    pub(crate) divergent_node: Option<String>,
     pub(crate) since_unix_ms: u64,
 }
 
@@ -53,12 +53,12 @@ impl Integrity {
 
     pub(crate) fn divergence(&self) -> Option<Divergence> {
         lock(&self.digests).divergence().map(|found| Divergence {
-            odd_one_out: found.divergent.map(|node| self.local.name_of(node.0)),
+            divergent_node: found.divergent.map(|node| self.local.name_of(node.0)),
             since_unix_ms: found.since_unix_ms,
         })
     }
 
-    /// Changes the trust in memory. `keep_trust` then saves it.
+    /// Changes the trust in memory. `persist_trust` then saves it.
     pub(crate) fn update_trust(&self, change: impl FnOnce(&mut Trust)) {
         self.trust.send_if_modified(|trust| {
             let before = *trust;
@@ -95,7 +95,7 @@ impl Integrity {
 }
 
 /// Saves the trust whenever it changes.
-pub(crate) async fn keep_trust(integrity: Arc<Integrity>) {
+pub(crate) async fn persist_trust(integrity: Arc<Integrity>) {
     let mut changes = integrity.trust.subscribe();
     loop {
         if !integrity.save_trust().await {

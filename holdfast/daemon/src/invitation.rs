@@ -108,7 +108,7 @@ impl Invitation {
         // The parser's own message may quote the key.
         let stored = serde_json::from_str::<Stored>(&text)
             .ok()
-            .filter(|it| it.version == VERSION);
+            .filter(|stored| stored.version == VERSION);
         let stored = stored.ok_or_else(|| io::Error::other("it is corrupt or from a later release"))?;
         Ok(Some(stored.invitation))
     }

@@ -12,32 +12,32 @@ const EVERY: Duration = Duration::from_secs(1);
 pub(crate) async fn follow(local: Arc<LocalNode>) {
     let mut heard = None;
     // An earlier run of the daemon may have left the file behind.
-    let mut is_noted = true;
+    let mut is_on_disk = true;
     loop {
         next_turn(EVERY).await;
         let view = local.view();
-        let note = match view.leader {
+        let record = match view.leader {
             Some(leader) => {
                 heard = Some(LastHeard {
                     leader: local.name_of(leader),
                     unix_ms: unix_ms(),
                     lacked: view.lag.bytes,
                 });
-                if !std::mem::take(&mut is_noted) {
+                if !std::mem::take(&mut is_on_disk) {
                     continue;
                 }
                 None
             }
             None => match heard.take() {
                 None => continue,
-                note => note,
+                record => record,
             },
         };
-        is_noted = note.is_some();
+        is_on_disk = record.is_some();
         let store = local.config.store.path.clone();
         // The write runs on a blocking thread, because the disk may be the part that has failed.
-        let written = tokio::task::spawn_blocking(move || match note {
-            Some(note) => note.write(&store),
+        let written = tokio::task::spawn_blocking(move || match record {
+            Some(record) => record.write(&store),
             None => LastHeard::forget(&store),
         });
         if let Ok(Err(error)) = written.await {

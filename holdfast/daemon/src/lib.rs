@@ -87,9 +87,9 @@ use crate::peers::Peers;
 
 /// The log filter that applies unless `RUST_LOG` is set. The FUSE library is silenced because it logs an error whenever
 /// a killed program no longer waits for its reply. Its relevant failures are also returned as errors.
-const LOG: &str = "info,fuser=off";
+const LOG_FILTER: &str = "info,fuser=off";
 /// How long unfinished tasks may take when the async runtime is shut down.
-const LEAVE: std::time::Duration = std::time::Duration::from_secs(2);
+const RUNTIME_SHUTDOWN_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
 /// How long a graceful stop may take after the active role has been handed over.
 const STOP_WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
 /// How long handing over the active role may take, in addition to stopping the PBX's units.
@@ -103,7 +103,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
 /// Runs the daemon like `run`, but announces `protocol` as its version of the replication protocol. Tests use this to
 /// imitate a node of another release.
 pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
-    let _log = holdfast_logging::init(LOG).context("starting the log")?;
+    let _log = holdfast_logging::init(LOG_FILTER).context("starting the log")?;
     tracing::info!(
         cluster = config.cluster.name,
         node = config.cluster.nodes[config.this].name,
@@ -116,14 +116,14 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     }
     mounts::check_can_mount(&config.mount.path)?;
     mounts::detach_dead_binds();
-    // `copy` is `Some` if a resync must run next. Its value is true if the store's checksums are certain to match its
+    // `pending_resync` is `Some` if a resync must run next. Its value is true if the store's checksums are certain to match its
     // files.
-    let mut copy = Receiver::is_needed(&options(&config, protocol))?.then_some(false);
+    let mut pending_resync = Receiver::is_needed(&options(&config, protocol))?.then_some(false);
     let live = Arc::new(Live::new(config)?);
-    let monitor = holdfast_monitoring::start(&live.now().config)?;
-    // `between` feeds systemd's watchdog between serving and a resync. It is not needed before a resync with which the
+    let monitor = holdfast_monitoring::start(&live.current().config)?;
+    // `watchdog_feeder` feeds systemd's watchdog between serving and a resync. It is not needed before a resync with which the
     // daemon starts, because systemd is then still waiting for the start.
-    let mut between = None;
+    let mut watchdog_feeder = None;
     let mut dropped = None;
     // The signal listener starts when the daemon first serves or resyncs. Until then, a signal ends the process at
     // once.
@@ -137,24 +137,24 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             .on_thread_start(lock_stack)
             .enable_all()
             .build()?;
-        let config = Arc::new(live.now().config.clone());
+        let config = Arc::new(live.current().config.clone());
         let options = options(&config, protocol);
-        if let Some(sound) = copy.take() {
-            drop(between.take());
-            let stop = listened(&mut stop)?;
-            let outcome = runtime.block_on(resync::receive(live.clone(), monitor.clone(), options, sound, stop));
-            runtime.shutdown_timeout(LEAVE);
+        if let Some(is_intact) = pending_resync.take() {
+            drop(watchdog_feeder.take());
+            let stop = stop_listener(&mut stop)?;
+            let outcome = runtime.block_on(resync::receive(live.clone(), monitor.clone(), options, is_intact, stop));
+            runtime.shutdown_timeout(RUNTIME_SHUTDOWN_WITHIN);
             if matches!(outcome?, Outcome::Stopped) {
                 notify::send(notify::State::Stopping);
                 monitor.stop();
                 tracing::info!("stopped; the resync continues at the next start");
                 return Ok(());
             }
-            between.get_or_insert_with(notify::Alive::tell);
+            watchdog_feeder.get_or_insert_with(notify::WatchdogFeeder::start);
             continue;
         }
         let replica = Replica::start(&options)?;
-        drop(between.take());
+        drop(watchdog_feeder.take());
         if let Some(dropped) = dropped.take() {
             replica.handle.inherit_dropped(dropped);
         }
@@ -166,28 +166,28 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             protocol,
             drills: 0.into(),
         });
-        let ended = runtime.block_on(serve(&local, monitor.clone(), &replica, &listened(&mut stop)?));
+        let ended = runtime.block_on(serve(&local, monitor.clone(), &replica, &stop_listener(&mut stop)?));
         if matches!(ended, Ok(Ended::NeedsResync)) {
-            between = Some(notify::Alive::tell());
+            watchdog_feeder = Some(notify::WatchdogFeeder::start());
         } else {
             notify::send(notify::State::Stopping);
         }
-        runtime.shutdown_timeout(LEAVE);
-        end(replica)?;
+        runtime.shutdown_timeout(RUNTIME_SHUTDOWN_WITHIN);
+        stop_replica(replica)?;
         if matches!(ended?, Ended::Stopped) {
             monitor.stop();
             tracing::info!("stopped; everything is on disk");
             return Ok(());
         }
-        copy = Some(local.handle.is_sound());
+        pending_resync = Some(local.handle.is_sound());
         dropped = local.handle.dropped();
         drop(local);
-        let_go(&store)?;
+        wait_until_store_is_released(&store)?;
     }
 }
 
 /// Waits until all references to the store are dropped, because the metadata database cannot be reopened before that.
-fn let_go(store: &std::sync::Weak<RealStore>) -> anyhow::Result<()> {
+fn wait_until_store_is_released(store: &std::sync::Weak<RealStore>) -> anyhow::Result<()> {
     let until = boottime_ms() + STOP_WITHIN.as_millis() as u64;
     while store.strong_count() > 0 {
         anyhow::ensure!(
@@ -206,7 +206,7 @@ enum Ended {
     NeedsResync,
 }
 
-fn listened(stop: &mut Option<Stop>) -> anyhow::Result<Stop> {
+fn stop_listener(stop: &mut Option<Stop>) -> anyhow::Result<Stop> {
     match stop {
         Some(stop) => Ok(stop.clone()),
         None => Ok(stop.insert(Stop::listen()?).clone()),
@@ -225,7 +225,7 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
     let mut offers = OfferWatch::default();
     let ended = loop {
         tokio::select! {
-            () = stop.said() => break Ended::Stopped,
+            () = stop.requested() => break Ended::Stopped,
             _ = watchdog.tick() => {
                 anyhow::ensure!(replica.is_running(), "the replication thread has ended; the log above gives the reason");
                 notify::send(notify::State::Watchdog);
@@ -253,7 +253,7 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
             }
         }
     }
-    give_away(local, parts.agent.units_stop_timeout()).await;
+    hand_over_role(local, parts.agent.units_stop_timeout()).await;
     drop(tasks);
     parts.mounts.end_mount().await;
     let _ = sync::blocking(mounts::detach_dead_binds).await;
@@ -273,14 +273,14 @@ fn has_recovered(local: &LocalNode, peers: &Peers) -> bool {
     if view.alone {
         return view.has_second_replica;
     }
-    let leader = view.leader.and_then(|id| peers.heard(&local.name_of(id)));
+    let leader = view.leader.and_then(|id| peers.last_status(&local.name_of(id)));
     local.is_active() || leader.is_some_and(|status| status.role() == holdfast_proto::control::Role::Active)
 }
 
 /// Hands the active role over before the daemon stops, so that a planned restart costs about a second instead of a
 /// failover. A switchover that is already in progress is allowed to finish, because the PBX is shutting down and still
 /// needs its files.
-async fn give_away(local: &LocalNode, units_stop: std::time::Duration) {
+async fn hand_over_role(local: &LocalNode, units_stop: std::time::Duration) {
     let is_leaving = || {
         let view = local.view();
         matches!(view.role, Role::HandOver { .. }) || view.handover.is_some()
@@ -292,7 +292,7 @@ async fn give_away(local: &LocalNode, units_stop: std::time::Duration) {
     notify::send(notify::State::ExtendTimeoutUsec(
         (within + STOP_WITHIN).as_micros().try_into().unwrap_or(u32::MAX),
     ));
-    let given = async {
+    let handed_over = async {
         while is_leaving() {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
@@ -303,7 +303,7 @@ async fn give_away(local: &LocalNode, units_stop: std::time::Duration) {
             Ok(None)
         }
     };
-    match tokio::time::timeout(within, given).await {
+    match tokio::time::timeout(within, handed_over).await {
         Ok(Ok(to)) => tracing::info!(to, "handed the active role over"),
         Ok(Err(why)) => tracing::warn!(why = why.to_string(), "stopping without a switchover"),
         Err(_) => tracing::warn!("the switchover did not finish in time; stopping without it"),
@@ -312,7 +312,7 @@ async fn give_away(local: &LocalNode, units_stop: std::time::Duration) {
 
 /// Syncs the store and marks the shutdown as clean. If that hangs, the daemon exits anyway, and the next start recovers
 /// as it does after a crash.
-fn end(replica: Replica) -> anyhow::Result<()> {
+fn stop_replica(replica: Replica) -> anyhow::Result<()> {
     let (done, stopped) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         // While the daemon runs, this is done only once a second.

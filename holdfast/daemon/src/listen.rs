@@ -25,16 +25,16 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 /// The maximum number of concurrent TLS handshakes from the nodes' addresses. Further connections are closed at once.
-const GREETING_MAX: usize = 32;
+const HANDSHAKES_MAX: usize = 32;
 /// The maximum number of concurrent TLS handshakes from all other addresses. A node whose address has just changed may
 /// be such a caller. The separate limit keeps these callers from locking out the nodes at the configured addresses.
-const STRANGERS_MAX: usize = 4;
+const UNKNOWN_HANDSHAKES_MAX: usize = 4;
 /// The timeout of a TLS handshake.
-const GREETING_LONGEST: Duration = Duration::from_secs(2);
-/// The interval of keepalive pings. A peer that does not answer within `ECHO_WITHIN` is disconnected. A machine that
+const HANDSHAKE_WITHIN: Duration = Duration::from_secs(2);
+/// The interval of keepalive pings. A peer that does not answer within `KEEPALIVE_WITHIN` is disconnected. A machine that
 /// loses power does not close its connections, so a stream to it would otherwise wait for a quarter of an hour.
-const ECHO_EVERY: Duration = Duration::from_secs(5);
-const ECHO_WITHIN: Duration = Duration::from_secs(15);
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
+const KEEPALIVE_WITHIN: Duration = Duration::from_secs(15);
 
 pub(crate) struct Servers {
     tasks: Vec<JoinHandle<()>>,
@@ -53,7 +53,7 @@ impl Servers {
 
 /// Starts the tasks that run both while the node serves and during its resync. The tasks end with the runtime.
 fn start_common_tasks(live: &Arc<Live>, monitor: &Arc<Monitor>, client: &Arc<Client>) {
-    let current = live.now();
+    let current = live.current();
     for peer in current
         .config
         .cluster
@@ -82,17 +82,18 @@ pub(crate) async fn start(
     live: &Arc<Live>,
     monitor: &Arc<Monitor>,
     client: &Arc<Client>,
-    local_doors: Routes,
-    remote_doors: Routes,
+    socket_routes: Routes,
+    port_routes: Routes,
 ) -> anyhow::Result<Servers> {
     start_common_tasks(live, monitor, client);
     let history = EventsServer::new(events::EventsService(live.clone(), monitor.clone()));
-    let local_doors = local_doors.add_service(holdfast_monitoring::alerts::server(monitor));
-    let local_doors = holdfast_monitoring::commands::recorded(local_doors.add_service(history.clone()), monitor);
-    let remote_doors = holdfast_monitoring::commands::recorded(remote_doors.add_service(history), monitor);
-    let now = live.now();
+    let socket_routes = socket_routes.add_service(holdfast_monitoring::alerts::server(monitor));
+    let socket_routes = holdfast_monitoring::commands::recorded(socket_routes.add_service(history.clone()), monitor);
+    let port_routes = holdfast_monitoring::commands::recorded(port_routes.add_service(history), monitor);
+    let now = live.current();
     let socket = now.config.socket.clone();
-    let local = unix(&socket).with_context(|| format!("opening the control socket {}", socket.display()))?;
+    let local =
+        bind_unix_socket(&socket).with_context(|| format!("opening the control socket {}", socket.display()))?;
     if let Err(error) = link_default_socket(&now.config) {
         tracing::warn!(%error, "cannot link {}; users without root must pass --socket", defaults::SOCKET);
     }
@@ -108,24 +109,24 @@ pub(crate) async fn start(
         })
     })?;
     let local = Server::builder()
-        .add_routes(access::guard(local_doors))
+        .add_routes(access::guard(socket_routes))
         .serve_with_incoming(UnixListenerStream::new(local));
-    let (accepted, connections) = mpsc::channel(GREETING_MAX);
+    let (accepted, connections) = mpsc::channel(HANDSHAKES_MAX);
     let remote_server = Server::builder()
-        .http2_keepalive_interval(Some(ECHO_EVERY))
-        .http2_keepalive_timeout(Some(ECHO_WITHIN))
-        .add_routes(peers::guard(remote_doors, live.clone()))
+        .http2_keepalive_interval(Some(KEEPALIVE_EVERY))
+        .http2_keepalive_timeout(Some(KEEPALIVE_WITHIN))
+        .add_routes(peers::guard(port_routes, live.clone()))
         .serve_with_incoming(ReceiverStream::new(connections));
-    let run = |what: &'static str, ended: Result<(), tonic::transport::Error>| {
+    let log_end = |what: &'static str, ended: Result<(), tonic::transport::Error>| {
         if let Err(error) = ended {
             tracing::error!(%error, what, "a control server has stopped");
         }
     };
     let tasks = vec![
-        tokio::spawn(async move { run("Unix socket", local.await) }),
+        tokio::spawn(async move { log_end("Unix socket", local.await) }),
         tokio::spawn(access::admit_group(socket.clone())),
         tokio::spawn(accept(remote, live.clone(), accepted)),
-        tokio::spawn(async move { run("control port", remote_server.await) }),
+        tokio::spawn(async move { log_end("control port", remote_server.await) }),
     ];
     Ok(Servers { tasks, socket })
 }
@@ -133,7 +134,7 @@ pub(crate) async fn start(
 /// Accepts connections on the control port. Each handshake uses the certificates that are current when it begins.
 async fn accept(listener: TcpListener, live: Arc<Live>, accepted: mpsc::Sender<io::Result<TlsStream<Paced>>>) {
     let permits = |count| Arc::new(Semaphore::new(count));
-    let (greeting, strangers) = (permits(GREETING_MAX), permits(STRANGERS_MAX));
+    let (node_permits, unknown_permits) = (permits(HANDSHAKES_MAX), permits(UNKNOWN_HANDSHAKES_MAX));
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -145,8 +146,14 @@ async fn accept(listener: TcpListener, live: Arc<Live>, accepted: mpsc::Sender<i
             }
         };
         let from = from.ip().to_canonical();
-        let is_a_node = live.now().config.cluster.nodes.iter().any(|node| node.address == from);
-        let permits = if is_a_node { &greeting } else { &strangers };
+        let is_a_node = live
+            .current()
+            .config
+            .cluster
+            .nodes
+            .iter()
+            .any(|node| node.address == from);
+        let permits = if is_a_node { &node_permits } else { &unknown_permits };
         let Ok(permit) = permits.clone().try_acquire_owned() else {
             continue;
         };
@@ -157,7 +164,7 @@ async fn accept(listener: TcpListener, live: Arc<Live>, accepted: mpsc::Sender<i
             let _permit = permit;
             // A failure is not reported here. A caller without a certificate of this cluster gets the error from the
             // handshake.
-            if let Ok(Ok(stream)) = tokio::time::timeout(GREETING_LONGEST, acceptor.accept(stream)).await {
+            if let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_WITHIN, acceptor.accept(stream)).await {
                 let _ = accepted.send(Ok(stream)).await;
             }
         });
@@ -165,7 +172,7 @@ async fn accept(listener: TcpListener, live: Arc<Live>, accepted: mpsc::Sender<i
 }
 
 fn acceptor(live: &Live) -> TlsAcceptor {
-    let mut config = (*live.now().tls.server).clone();
+    let mut config = (*live.current().tls.server).clone();
     config.alpn_protocols = vec![b"h2".to_vec()];
     TlsAcceptor::from(Arc::new(config))
 }
@@ -173,8 +180,8 @@ fn acceptor(live: &Live) -> TlsAcceptor {
 /// Binds the Unix socket, and replaces one that a dead daemon has left. The store's lock ensures that no other daemon
 /// is running.
 #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
-fn unix(path: &Path) -> io::Result<UnixListener> {
-    prepare(path)?;
+fn bind_unix_socket(path: &Path) -> io::Result<UnixListener> {
+    prepare_socket_path(path)?;
     let listener = UnixListener::bind(path)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
     Ok(listener)
@@ -192,14 +199,14 @@ fn link_default_socket(config: &Config) -> io::Result<()> {
     if !is_same(&config.file, Path::new(defaults::CONFIG_FILE)) || is_same(&config.socket, default) {
         return Ok(());
     }
-    prepare(default)?;
+    prepare_socket_path(default)?;
     std::os::unix::fs::symlink(&config.socket, default)
 }
 
 /// Creates the socket's directory so that all users can enter it, regardless of the umask. Also removes an old socket
 /// or a link to one.
 #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
-fn prepare(socket: &Path) -> io::Result<()> {
+fn prepare_socket_path(socket: &Path) -> io::Result<()> {
     if let Some(directory) = socket.parent().filter(|directory| !directory.exists()) {
         std::fs::create_dir_all(directory)?;
         std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o755))?;

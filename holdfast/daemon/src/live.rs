@@ -29,17 +29,17 @@ use tokio::sync::watch;
 
 use crate::sync::lock;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-const ADOPT_AGAIN: Duration = Duration::from_secs(10);
+const POLL_EVERY: Duration = Duration::from_secs(1);
+const ADOPTION_RETRY_AFTER: Duration = Duration::from_secs(10);
 
 pub(crate) struct Live {
-    now: watch::Sender<Arc<Current>>,
+    current: watch::Sender<Arc<Current>>,
     /// The stamp of the files at the last check. The lock is held while they are read or written, which may take long.
-    seen: Mutex<Stamp>,
+    last_stamp: Mutex<Stamp>,
     /// Why the files could not be reloaded, and since when. The lock is held only briefly.
     fault: Mutex<Option<(String, u64)>>,
     /// Why a peer's membership could not be adopted, and since when.
-    deaf: Mutex<Option<(String, u64)>>,
+    adoption_fault: Mutex<Option<(String, u64)>>,
     adopting: AtomicBool,
     /// The fingerprint of the key with which each peer has called from its configured address, by its name.
     callers: Mutex<BTreeMap<String, String>>,
@@ -120,8 +120,8 @@ fn stamp(config: &Config) -> Stamp {
         &profile,
     ];
     let of = |file: &&std::path::PathBuf| {
-        let seen = std::fs::metadata(file).ok()?;
-        Some((seen.ino(), seen.ctime(), seen.ctime_nsec(), seen.len()))
+        let metadata = std::fs::metadata(file).ok()?;
+        Some((metadata.ino(), metadata.ctime(), metadata.ctime_nsec(), metadata.len()))
     };
     files.iter().map(of).collect()
 }
@@ -155,7 +155,7 @@ impl Current {
     }
 
     /// Returns this node's entry in the file if it has an address or ports that the daemon does not use yet.
-    pub(crate) fn to_move_to(&self) -> Option<&Node> {
+    pub(crate) fn pending_move(&self) -> Option<&Node> {
         let wanted = &self.cluster.nodes[self.config.this];
         (wanted != self.own()).then_some(wanted)
     }
@@ -200,18 +200,18 @@ fn member(node: &Node) -> Member {
 
 impl Live {
     pub(crate) fn new(config: Config) -> anyhow::Result<Self> {
-        let seen = Mutex::new(stamp(&config));
+        let last_stamp = Mutex::new(stamp(&config));
         let cluster = config.cluster.clone();
         let classes = SharedClasses::default();
         classes.set(class_rules(&config));
         let retired = RetiredKeys::default();
         retired.set(register_file::retired_keys(&config.store.path));
-        let (now, _) = watch::channel(Arc::new(Current::load(config, cluster, retired)?));
+        let (current, _) = watch::channel(Arc::new(Current::load(config, cluster, retired)?));
         Ok(Self {
-            now,
-            seen,
+            current,
+            last_stamp,
             fault: Mutex::default(),
-            deaf: Mutex::default(),
+            adoption_fault: Mutex::default(),
             adopting: AtomicBool::new(false),
             callers: Mutex::default(),
             adopted: OnceLock::new(),
@@ -220,8 +220,8 @@ impl Live {
         })
     }
 
-    pub(crate) fn now(&self) -> Arc<Current> {
-        self.now.borrow().clone()
+    pub(crate) fn current(&self) -> Arc<Current> {
+        self.current.borrow().clone()
     }
 
     /// Returns the configuration that `adopt_vip_and_units` has put into effect.
@@ -231,8 +231,8 @@ impl Live {
 
     /// Puts the file's VIP and units into effect in a daemon that has started without either.
     pub(crate) fn adopt_vip_and_units(&self, file: &Config) -> anyhow::Result<()> {
-        let _one_at_a_time = self.seen();
-        let before = self.now();
+        let _one_at_a_time = self.lock_stamp();
+        let before = self.current();
         let config = Config {
             vip: file.vip.clone(),
             units: file.units.clone(),
@@ -241,15 +241,15 @@ impl Live {
         let mut next = Current::load(config.clone(), before.cluster.clone(), before.tls.retired.clone())?;
         next.edited = Some(file.clone());
         self.adopted.get_or_init(|| config.into());
-        self.now.send_replace(Arc::new(next));
+        self.current.send_replace(Arc::new(next));
         Ok(())
     }
 
     /// Puts the file's classes into effect. An edit alone does not, because it may turn files into recordings that expire.
     pub(crate) fn adopt_classes(&self) -> anyhow::Result<()> {
-        let mut one_at_a_time = self.seen();
-        self.look_at(&mut one_at_a_time);
-        let before = self.now();
+        let mut one_at_a_time = self.lock_stamp();
+        self.reload_with_stamp(&mut one_at_a_time);
+        let before = self.current();
         let Some(file) = before
             .edited
             .as_ref()
@@ -264,12 +264,12 @@ impl Live {
         let mut next = Current::load(config, before.cluster.clone(), before.tls.retired.clone())?;
         next.edited = Some(file.clone());
         self.classes.set(class_rules(&next.config));
-        self.now.send_replace(Arc::new(next));
+        self.current.send_replace(Arc::new(next));
         Ok(())
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<Arc<Current>> {
-        self.now.subscribe()
+        self.current.subscribe()
     }
 
     /// Returns why the configuration or the certificates on disk could not be reloaded, and since when.
@@ -278,8 +278,8 @@ impl Live {
     }
 
     /// Returns why a peer's membership could not be adopted, and since when.
-    pub(crate) fn deaf(&self) -> Option<(String, u64)> {
-        lock(&self.deaf).clone()
+    pub(crate) fn adoption_fault(&self) -> Option<(String, u64)> {
+        lock(&self.adoption_fault).clone()
     }
 
     pub(crate) fn note_caller(&self, node: String, key: String) {
@@ -291,36 +291,36 @@ impl Live {
         std::mem::take(&mut lock(&self.callers))
     }
 
-    fn seen(&self) -> MutexGuard<'_, Stamp> {
-        lock(&self.seen)
+    fn lock_stamp(&self) -> MutexGuard<'_, Stamp> {
+        lock(&self.last_stamp)
     }
 
     /// Checks the files for changes periodically, until the runtime ends.
     pub(crate) async fn follow(self: Arc<Self>) {
         loop {
-            next_turn(LOOK_EVERY).await;
+            next_turn(POLL_EVERY).await;
             let live = self.clone();
             // A hung disk must not block a thread of the async runtime.
-            let _ = tokio::task::spawn_blocking(move || live.look()).await;
+            let _ = tokio::task::spawn_blocking(move || live.reload_if_changed()).await;
         }
     }
 
-    pub(crate) fn look(&self) {
-        self.look_at(&mut self.seen());
+    pub(crate) fn reload_if_changed(&self) {
+        self.reload_with_stamp(&mut self.lock_stamp());
     }
 
-    fn look_at(&self, seen: &mut Stamp) {
-        let before = self.now();
+    fn reload_with_stamp(&self, last_stamp: &mut Stamp) {
+        let before = self.current();
         let stamp = stamp(&before.config);
         // After a failure, the reload is retried even if the stamp is the same. The fix may be a file at another path
         // or a corrected clock, and neither changes the stamp.
-        if *seen == stamp && self.fault().is_none() {
+        if *last_stamp == stamp && self.fault().is_none() {
             return;
         }
-        *seen = stamp;
+        *last_stamp = stamp;
         // An error is only logged for debugging, because `load` below then fails too and reports it.
         if let Ok(true) = restore_membership(&before).inspect_err(|error| tracing::debug!("{error:#}")) {
-            *seen = self::stamp(&before.config);
+            *last_stamp = self::stamp(&before.config);
         }
         match load(&before) {
             Ok(next) => {
@@ -330,15 +330,15 @@ impl Live {
                     certificates_until = next.certificate_end.as_ref().map(|end| end.day.as_str()),
                     "reloaded the addresses and certificates; other changes in the file take effect at the next start"
                 );
-                set(&self.fault, None);
+                set_fault(&self.fault, None);
                 // If a peer's membership could not be adopted, the operator may now have written it into the file by
                 // hand.
-                set(&self.deaf, None);
-                self.now.send_replace(Arc::new(next));
+                set_fault(&self.adoption_fault, None);
+                self.current.send_replace(Arc::new(next));
             }
             Err(error) => {
                 let why = format!("{error:#}");
-                if set(&self.fault, Some(why.clone())) {
+                if set_fault(&self.fault, Some(why.clone())) {
                     tracing::error!(
                         why,
                         "could not reload the configuration; the daemon keeps its current settings"
@@ -353,10 +353,10 @@ impl Live {
         &self,
         change: impl FnOnce(&Members) -> Result<Members, MembershipError>,
     ) -> anyhow::Result<()> {
-        let file = self.now().config.file.clone();
-        let mut one_at_a_time = self.seen();
+        let file = self.current().config.file.clone();
+        let mut one_at_a_time = self.lock_stamp();
         // The file may have been edited since the last check.
-        self.look_at(&mut one_at_a_time);
+        self.reload_with_stamp(&mut one_at_a_time);
         // A change to an invalid configuration would take effect only when that is fixed, which may be days from now.
         if let Some((why, _)) = self.fault() {
             bail!("nothing was changed, because the configuration or the certificates are invalid: {why}");
@@ -368,15 +368,15 @@ impl Live {
         cluster.nodes = changed.nodes.iter().map(node).collect::<Result<_, _>>()?;
         cluster.revision = changed.revision;
         let text = edit::with_places(&file, &cluster)?;
-        let had = text::read(&file).with_context(|| format!("reading {}", file.display()))?;
-        if had == text {
+        let original = text::read(&file).with_context(|| format!("reading {}", file.display()))?;
+        if original == text {
             return Ok(());
         }
         edit::replace(&file, &text).with_context(|| format!("writing {}", file.display()))?;
-        self.look_at(&mut one_at_a_time);
+        self.reload_with_stamp(&mut one_at_a_time);
         let Some((why, _)) = self.fault() else { return Ok(()) };
-        edit::replace(&file, &had).with_context(|| format!("restoring {}", file.display()))?;
-        self.look_at(&mut one_at_a_time);
+        edit::replace(&file, &original).with_context(|| format!("restoring {}", file.display()))?;
+        self.reload_with_stamp(&mut one_at_a_time);
         bail!(
             "{} is unchanged, because the change would make it invalid: {why}",
             file.display()
@@ -389,17 +389,17 @@ impl Live {
             return;
         }
         self.adopt_now(from, members, why);
-        if self.deaf().is_some() {
-            std::thread::park_timeout(ADOPT_AGAIN);
+        if self.adoption_fault().is_some() {
+            std::thread::park_timeout(ADOPTION_RETRY_AFTER);
         }
         self.adopting.store(false, Ordering::Release);
     }
 
     fn adopt_now(&self, from: &str, members: &Members, why: Adoption) {
-        let own = NodeId(self.now().config.this as u64 + 1);
+        let own = NodeId(self.current().config.this as u64 + 1);
         match self.change(|ours| membership::adopted(ours, own, members, why)) {
-            Ok(()) if self.now().cluster.revision >= members.revision => {
-                set(&self.deaf, None);
+            Ok(()) if self.current().cluster.revision >= members.revision => {
+                set_fault(&self.adoption_fault, None);
                 tracing::info!(
                     from,
                     revision = members.revision,
@@ -410,7 +410,7 @@ impl Live {
             Err(error) => {
                 let why = format!("{error:#}");
                 // The peers are polled every second, so the error is logged only when it changes.
-                if set(&self.deaf, Some(why.clone())) {
+                if set_fault(&self.adoption_fault, Some(why.clone())) {
                     tracing::error!(
                         from,
                         why,
@@ -423,7 +423,7 @@ impl Live {
 }
 
 /// Stores the reason for a failure with the current time, or clears it. Returns true if the reason has changed.
-fn set(known: &Mutex<Option<(String, u64)>>, why: Option<String>) -> bool {
+fn set_fault(known: &Mutex<Option<(String, u64)>>, why: Option<String>) -> bool {
     let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
     let is_new = known.as_ref().map(|(known, _)| known) != why.as_ref();
     if is_new {

@@ -45,7 +45,7 @@ impl LocalNode {
 
     /// Returns the names of all nodes that were not removed.
     pub(crate) fn members(&self) -> Vec<String> {
-        let current = self.live.now();
+        let current = self.live.current();
         let nodes = current.config.cluster.nodes.iter();
         nodes
             .filter(|node| !node.removed)
@@ -58,7 +58,7 @@ impl LocalNode {
         if self.view().alone {
             return vec![self.node().name.clone()];
         }
-        let current = self.live.now();
+        let current = self.live.current();
         let nodes = current
             .config
             .cluster
@@ -113,7 +113,7 @@ impl LocalNode {
             id: self.id(),
             shared: self.handle.shared(),
             view,
-            members: self.live.now().members(),
+            members: self.live.current().members(),
         }
     }
 

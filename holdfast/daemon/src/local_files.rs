@@ -71,7 +71,7 @@ impl LocalFilesService {
 
     /// Scans the directories that are due, or all of them, and updates the notice.
     fn scan(&self, is_forced: bool) -> io::Result<()> {
-        let (current, mut all) = (self.local.live.now(), lock(&self.watched));
+        let (current, mut all) = (self.local.live.current(), lock(&self.watched));
         let (config, is_active) = (
             current.edited.as_ref().unwrap_or(&current.config),
             self.local.is_active(),
@@ -81,42 +81,42 @@ impl LocalFilesService {
         paths.retain(|path| is_watched(config, path) && path.read_link().is_err());
         all.retain(|path, _| paths.contains(path));
         for path in paths {
-            let it = all.entry(path).or_insert_with_key(|path| Watched {
+            let watched = all.entry(path).or_insert_with_key(|path| Watched {
                 directory: LocalDirectory::new(&config.file, path),
                 digests: ReplicatedDigests::default(),
                 due_ms: (0, 0),
                 error: None,
             });
             if is_forced
-                || it.directory.is_reset()
-                || boottime_ms() >= if is_active { it.due_ms.1 } else { it.due_ms.0 }
+                || watched.directory.is_reset()
+                || boottime_ms() >= if is_active { watched.due_ms.1 } else { watched.due_ms.0 }
             {
                 let store = self.local.handle.store();
-                let visited = it
-                    .directory
-                    .scan(&|path| is_watched(config, path), &mut |path| it.digests.of(store, path));
+                let visited = watched.directory.scan(&|path| is_watched(config, path), &mut |path| {
+                    watched.digests.of(store, path)
+                });
                 let after = |pause_ms: u64| {
                     boottime_ms() + pause_ms.max(u64::from(*visited.as_ref().unwrap_or(&0)) * PAUSE_PER_ENTRY_MS)
                 };
-                let is_calm = is_active && visited.is_ok() && it.directory.changes.changes.is_empty();
-                it.due_ms = (
+                let is_calm = is_active && visited.is_ok() && watched.directory.changes.changes.is_empty();
+                watched.due_ms = (
                     after(STANDBY_PAUSE_MS),
                     after(if is_calm { ACTIVE_PAUSE_MS } else { STANDBY_PAUSE_MS }),
                 );
-                it.error = visited.err().filter(|error| error.kind() != ErrorKind::ResourceBusy);
+                watched.error = visited.err().filter(|error| error.kind() != ErrorKind::ResourceBusy);
             }
         }
-        let failure = all.iter().find_map(|(path, it)| {
+        let failure = all.iter().find_map(|(path, watched)| {
             Some(format!(
                 "the local {} cannot be checked for changes: {}",
                 escape::path(path),
-                it.error.as_ref()?
+                watched.error.as_ref()?
             ))
         });
-        let lists = || all.values().map(|it| &it.directory.changes);
-        let changed = lists().find_map(|it| it.changes.first()).map(|first| {
+        let lists = || all.values().map(|watched| &watched.directory.changes);
+        let changed = lists().find_map(|list| list.changes.first()).map(|first| {
             let count = words::count(
-                lists().map(|it| it.changes.len() as u64 + it.omitted).sum(),
+                lists().map(|list| list.changes.len() as u64 + list.omitted).sum(),
                 "local file",
             );
             format!(
@@ -151,7 +151,7 @@ impl LocalFiles for LocalFilesService {
         self.answer(request, |this, _| {
             this.scan(true)?;
             let mut all = Changes::default();
-            for Changes { changes, omitted } in lock(&this.watched).values().map(|it| &it.directory.changes) {
+            for Changes { changes, omitted } in lock(&this.watched).values().map(|watched| &watched.directory.changes) {
                 let (listed, rest) = changes.split_at(changes.len().min(LISTED_MAX - all.changes.len()));
                 all.changes.extend_from_slice(listed);
                 all.omitted += omitted + rest.len() as u64;
@@ -181,7 +181,7 @@ impl LocalFiles for LocalFilesService {
         self.answer(request, |this, request| {
             lock(&this.watched)
                 .values_mut()
-                .try_for_each(|it| it.directory.dismiss(&request.changes))?;
+                .try_for_each(|watched| watched.directory.dismiss(&request.changes))?;
             this.scan(true).map(|()| Done {})
         })
         .await

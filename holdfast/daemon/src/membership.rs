@@ -24,13 +24,13 @@ use tonic::{Request, Response, Status};
 /// How long to wait for a change or an election's result to reach the peers. Each node polls its peers once a second,
 /// so this is ample.
 const SPREADS_WITHIN_MS: u64 = 5_000;
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_EVERY: Duration = Duration::from_millis(200);
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// A follower hears of a new leader within this time.
 const SETTLED_AFTER: Duration = Duration::from_millis(500);
 
 /// Adopts the membership in a peer's status, if the replicator's rules call for that.
-pub(crate) fn hear(local: &LocalNode, peers: &Peers, from: NodeId, status: &NodeStatus) {
+pub(crate) fn adopt_from_status(local: &LocalNode, peers: &Peers, from: NodeId, status: &NodeStatus) {
     if let (Some(why), Some(theirs)) = (peers.membership().adoption(from, status), &status.members) {
         let (live, from, theirs) = (local.live.clone(), local.name_of(from.0), theirs.clone());
         tokio::task::spawn_blocking(move || live.adopt(&from, &theirs, why));
@@ -66,7 +66,7 @@ impl Places for MembershipService {
         let changing = move || live.change(|ours| membership::changed(ours, &member, change, newest));
         let changed = blocking(changing).await?;
         changed.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
-        let members = self.local.live.now().members();
+        let members = self.local.live.current().members();
         tracing::info!(
             revision = members.revision,
             ?change,
@@ -130,7 +130,7 @@ impl MembershipService {
             if boottime_ms() >= until_ms {
                 return Some(other);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
     }
 
@@ -141,7 +141,7 @@ impl MembershipService {
             if boottime_ms() >= until_ms {
                 return true;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
         false
     }
@@ -171,6 +171,6 @@ async fn wait_for_adoption(
         if boottime_ms() >= until_ms {
             return Some(why);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_EVERY).await;
     }
 }

@@ -174,7 +174,7 @@ struct WriteSettings {
 /// Passes the settings to the replicator unless they equal those that were sent last. A reload of the configuration can
 /// change them.
 fn send_changed_settings(local: &LocalNode, last_sent: &mut Option<WriteSettings>) {
-    let current = local.live.now();
+    let current = local.live.current();
     let settings = WriteSettings {
         write_behind: current.config.recordings.write_behind,
         keep_ctime: current.config.recordings.keep_ctime,
@@ -323,7 +323,7 @@ fn mount(local: &Arc<LocalNode>, kind: MountKind) -> Result<Mounted, MountError>
             let options = Options {
                 deadline: request_deadline(&local.config),
                 changing_classes: Some(local.live.classes.clone()),
-                recordings: super::recordings::rules(&local.live.now().config.recordings),
+                recordings: super::recordings::rules(&local.live.current().config.recordings),
                 ..Options::default()
             };
             Mounted::active(path, Arc::new(local.handle.of(epoch)), options)

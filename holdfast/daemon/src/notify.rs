@@ -30,20 +30,22 @@ pub(crate) fn send(state: State<'static>) {
 /// Feeds systemd's watchdog once a second until this value is dropped. It is used while the daemon changes from serving
 /// to a resync or back. Nothing else feeds the watchdog then, and syncing and opening the store may take longer than
 /// the watchdog's timeout.
-pub(crate) struct Alive(#[expect(dead_code, reason = "dropping it ends the thread")] std::sync::mpsc::Sender<()>);
+pub(crate) struct WatchdogFeeder(
+    #[expect(dead_code, reason = "dropping it ends the thread")] std::sync::mpsc::Sender<()>,
+);
 
-const TELL_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
+const FEED_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
 
-impl Alive {
-    pub(crate) fn tell() -> Self {
+impl WatchdogFeeder {
+    pub(crate) fn start() -> Self {
         let (end, ended) = std::sync::mpsc::channel::<()>();
-        let tell = move || {
-            while let Err(std::sync::mpsc::RecvTimeoutError::Timeout) = ended.recv_timeout(TELL_EVERY) {
+        let feed = move || {
+            while let Err(std::sync::mpsc::RecvTimeoutError::Timeout) = ended.recv_timeout(FEED_EVERY) {
                 send(State::Watchdog);
             }
         };
         // If the thread cannot be started, systemd's watchdog may restart the daemon, which then continues the resync.
-        let _ = std::thread::Builder::new().name("hf-alive".into()).spawn(tell);
+        let _ = std::thread::Builder::new().name("hf-alive".into()).spawn(feed);
         Self(end)
     }
 }

@@ -17,7 +17,7 @@ use crate::local::LocalNode;
 use crate::orders;
 use crate::orders::Register;
 use crate::peers::Peers;
-use crate::peers::asking;
+use crate::peers::calling_peer_id;
 
 #[derive(Clone)]
 pub(crate) struct OperatorService {
@@ -82,7 +82,7 @@ impl Operator for OperatorService {
     }
 
     async fn merge(&self, request: Request<Orders>) -> Result<Response<Orders>, Status> {
-        let from = self.local.name_of(asking(&self.local, &request, None)?);
+        let from = self.local.name_of(calling_peer_id(&self.local, &request, None)?);
         let copy = register::accept_from(&*self.register, &from, request.get_ref()).await;
         copy.map(Response::new).map_err(Status::unavailable)
     }
@@ -130,7 +130,7 @@ impl OperatorService {
     async fn mount_of(&self, node: &str) -> Option<String> {
         match node == self.local.node().name {
             true => Some(self.local.config.mount.path.to_string_lossy().into_owned()),
-            false => Some(self.peers.fresh(node).await?.mount_path.clone()),
+            false => Some(self.peers.fresh_status(node).await?.mount_path.clone()),
         }
     }
 
@@ -143,7 +143,7 @@ impl OperatorService {
             let is_of_migration = key
                 .in_force(&given)
                 .and_then(Owner::of)
-                .is_some_and(|it| it.name == "migrate");
+                .is_some_and(|owner| owner.name == "migrate");
             if !is_of_migration || set.get(&key.to_string()) != Some(&false) {
                 continue;
             }
@@ -157,8 +157,8 @@ impl OperatorService {
             let own = own.ok_or_else(|| refuse("which does not answer".to_owned()))?;
             let has_units = match *node == self.local.node().name {
                 true => self.local.needs_agent(),
-                false => (self.peers.fresh(node).await)
-                    .is_some_and(|it| it.notices.iter().all(|it| it.id != Kind::ConfigPending)),
+                false => (self.peers.fresh_status(node).await)
+                    .is_some_and(|status| status.notices.iter().all(|notice| notice.id != Kind::ConfigPending)),
             };
             if !has_units {
                 return Err(refuse("which does not have the new configuration in effect".to_owned()));
@@ -176,8 +176,8 @@ impl OperatorService {
 
     fn refuse_while_leaving(&self, set: &HashMap<String, bool>) -> Result<(), Status> {
         let given = self.register.current();
-        let mut wishes = set.iter().filter_map(|(key, on)| Some((Key::parse(key)?, *on)));
-        match wishes.find_map(|(key, on)| leaving_node(&given, key, on, unix_ms())) {
+        let mut requested = set.iter().filter_map(|(key, on)| Some((Key::parse(key)?, *on)));
+        match requested.find_map(|(key, on)| leaving_node(&given, key, on, unix_ms())) {
             Some(node) => Err(Status::failed_precondition(format!(
                 "`holdfast leave` is giving the PBX to {node} alone. If {node} is lost, try again in two minutes. \
                  Nothing was changed"
@@ -209,8 +209,8 @@ impl OperatorService {
         let given = self.register.current();
         for node in self.local.config.cluster.nodes.iter().map(|node| &node.name) {
             let mut all = procedures::of_node(&given, node).into_iter();
-            if let Some(holder) = all.find(|it| it.orders.iter().any(|key| set.get(key) == Some(&false)))
-                && (*node == self.local.node().name || self.peers.fresh(node).await.is_some())
+            if let Some(holder) = all.find(|progress| progress.orders.iter().any(|key| set.get(key) == Some(&false)))
+                && (*node == self.local.node().name || self.peers.fresh_status(node).await.is_some())
             {
                 return Err(Status::failed_precondition(format!(
                     "`holdfast {}` is unfinished and needs that order. Run `holdfast procedure continue` on {node}",

@@ -100,8 +100,8 @@ impl Register {
             .borrow()
             .by_key
             .get(key)
-            .filter(|it| it.on)
-            .map(|it| it.value.clone());
+            .filter(|order| order.on)
+            .map(|order| order.value.clone());
         (known.unwrap_or_default() != value).then(|| register::record(self, key, !value.is_empty(), value))
     }
 
@@ -139,7 +139,7 @@ impl Register {
         }
     }
 
-    pub(crate) fn hear(self: &Arc<Self>, status: &NodeStatus) {
+    pub(crate) fn merge_from_status(self: &Arc<Self>, status: &NodeStatus) {
         if register::hear(&**self, status) {
             let (this, peer) = (self.clone(), status.name.clone());
             tokio::spawn(async move { register::fetch(&*this, &peer).await });
@@ -256,19 +256,19 @@ impl Environment for Register {
 }
 
 /// Writes each change of the register to the disk.
-pub(crate) async fn persist(book: Arc<Register>) {
-    let mut changes = book.changes();
+pub(crate) async fn persist(register: Arc<Register>) {
+    let mut changes = register.changes();
     loop {
         let orders = changes.borrow_and_update().clone();
-        if orders != *book.stored.borrow() {
-            let (store, copy) = (book.local.config.store.path.clone(), orders.clone());
+        if orders != *register.stored.borrow() {
+            let (store, copy) = (register.local.config.store.path.clone(), orders.clone());
             let written = tokio::task::spawn_blocking(move || register_file::write(&store, &copy)).await;
             if let Err(error) = written.unwrap_or_else(|panic| Err(panic.into())) {
                 tracing::error!(%error, "cannot write the operator's orders to the store; trying again");
                 tokio::time::sleep(RETRY_WRITE).await;
                 continue;
             }
-            book.stored.send_replace(orders);
+            register.stored.send_replace(orders);
         }
         if changes.changed().await.is_err() {
             return;

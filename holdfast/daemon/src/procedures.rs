@@ -26,7 +26,7 @@ use crate::local::LocalNode;
 use crate::orders::Register;
 use crate::sync::blocking;
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_EVERY: Duration = Duration::from_millis(250);
 /// The delay between two attempts starts at the first value and doubles up to the second.
 const RETRY_MS: (u64, u64) = (4_000, 60_000);
 const RECORD_ENDS_EVERY: Duration = Duration::from_secs(5);
@@ -67,13 +67,13 @@ pub(crate) async fn supervise(local: Arc<LocalNode>, register: Arc<Register>, mo
 pub(crate) async fn record_ends(local: &LocalNode, register: &Register) -> anyhow::Result<()> {
     let (file, node) = (local.config.file.clone(), &local.node().name);
     let mut ends = blocking(move || Files::ends(&file)).await??;
-    let is_news = |(name, end): &(String, End)| End::recorded(&register.current(), node, name) < Some(*end);
-    if !ends.iter().any(is_news) {
+    let is_unrecorded = |(name, end): &(String, End)| End::recorded(&register.current(), node, name) < Some(*end);
+    if !ends.iter().any(is_unrecorded) {
         return Ok(());
     }
     // This also reads the register from a quorum, which knows later ends than a restored disk does.
     let reserved = register::reserve(register).await?;
-    ends.retain(is_news);
+    ends.retain(is_unrecorded);
     let order = |(name, end): &(String, End)| {
         let value = end.to_string();
         (
@@ -99,8 +99,8 @@ async fn publish(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Mo
         workers: BTreeMap::new(),
     };
     loop {
-        let looked = tokio::task::spawn_blocking(move || (supervisor.look(), supervisor)).await;
-        let Ok((mut all, returned)) = looked else { return };
+        let supervised = tokio::task::spawn_blocking(move || (supervisor.supervise_once(), supervisor)).await;
+        let Ok((mut all, returned)) = supervised else { return };
         supervisor = returned;
         let before = procedures::of_node(&register.current(), &local.node().name);
         for (command, duration_ms) in track_outages(&before, &mut all, monitor.pbx_healthy_unix_ms(), unix_ms()) {
@@ -118,7 +118,7 @@ async fn publish(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Mo
         } else {
             register.set_value(key, value);
         }
-        next_turn(LOOK_EVERY).await;
+        next_turn(POLL_EVERY).await;
     }
 }
 
@@ -127,20 +127,25 @@ async fn publish(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Mo
 /// the cluster. The register has the earlier progress, so this outlasts the restarts of the daemon that a procedure causes.
 fn track_outages(before: &[Progress], now: &mut [Progress], healthy_unix_ms: u64, unix_ms: u64) -> Vec<(String, u64)> {
     let mut ended = Vec::new();
-    for earlier in before.iter().filter(|it| it.down_since_unix_ms > 0) {
+    for earlier in before.iter().filter(|progress| progress.down_since_unix_ms > 0) {
         let since = earlier.down_since_unix_ms;
         let has_started = healthy_unix_ms >= since;
-        match now.iter_mut().find(|it| it.command == earlier.command) {
+        match now.iter_mut().find(|progress| progress.command == earlier.command) {
             // The procedure itself has noted when it stopped the PBX.
-            Some(it) if it.down_since_unix_ms > 0 => {}
-            Some(it) if it.is_down || !(has_started || it.is_undoing) => it.down_since_unix_ms = since,
+            Some(progress) if progress.down_since_unix_ms > 0 => {}
+            Some(progress) if progress.is_down || !(has_started || progress.is_undoing) => {
+                progress.down_since_unix_ms = since
+            }
             _ => {
                 let end = if has_started { healthy_unix_ms } else { unix_ms };
                 ended.push((earlier.command.clone(), end.min(unix_ms).saturating_sub(since)));
             }
         }
     }
-    for progress in now.iter_mut().filter(|it| it.is_down && it.down_since_unix_ms == 0) {
+    for progress in now
+        .iter_mut()
+        .filter(|progress| progress.is_down && progress.down_since_unix_ms == 0)
+    {
         progress.down_since_unix_ms = unix_ms;
     }
     ended
@@ -178,17 +183,17 @@ impl Supervisor {
         let is_active = self.local.is_active() && self.register.is_confirmed_in(self.local.view().role.term());
         let origin = is_active.then(|| crate::backup::unfinished_restore(&self.local));
         let own = &self.local.node().name;
-        (origin.flatten()).is_some_and(|it| !it.is_forgotten(&self.register.current(), own, &self.config_file))
+        (origin.flatten()).is_some_and(|origin| !origin.is_forgotten(&self.register.current(), own, &self.config_file))
     }
 
-    fn look(&mut self) -> Vec<Progress> {
+    fn supervise_once(&mut self) -> Vec<Progress> {
         let unfinished = match Files::unfinished(&self.config_file) {
             Ok(unfinished) => unfinished,
             Err(error) => return vec![unreadable("procedure", &self.config_file.with_file_name(""), &error)],
         };
-        let is_stranded = unfinished.iter().all(|it| it.name != RESTORE) && self.inherits_restore();
+        let is_stranded = unfinished.iter().all(|files| files.name != RESTORE) && self.inherits_restore();
         let is_needed =
-            |name: &String| (is_stranded && name == RESTORE) || unfinished.iter().any(|it| it.name == *name);
+            |name: &String| (is_stranded && name == RESTORE) || unfinished.iter().any(|files| files.name == *name);
         self.workers
             .retain(|name, worker| worker.is_running() || is_needed(name));
         if is_stranded {
@@ -209,7 +214,7 @@ impl Supervisor {
                     progress.failure = progress.failure.or(worker.fault.clone());
                     // The worker removes a record whose end is known.
                     let end = End::recorded(&self.register.current(), &self.local.node().name, &files.name);
-                    all.extend(Some(progress).filter(|it| !end.is_some_and(|end| end.covers(it.id))));
+                    all.extend(Some(progress).filter(|progress| !end.is_some_and(|end| end.covers(progress.id))));
                 }
                 Err(error) => all.push(unreadable(&files.name, &files.record(), &error)),
             }

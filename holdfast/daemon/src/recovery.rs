@@ -118,7 +118,7 @@ impl Moves for MovesService {
         self.local.screen(from, &mut status);
         let source = source.ip().to_canonical().to_string();
         if self.peers.membership().accepts_announcement(from, &source, &status) {
-            membership::hear(&self.local, &self.peers, from, &status);
+            membership::adopt_from_status(&self.local, &self.peers, from, &status);
         }
         Ok(Response::new(Done {}))
     }

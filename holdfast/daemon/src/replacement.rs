@@ -19,7 +19,7 @@ use crate::options::directory_of;
 use crate::orders::Register;
 use crate::sync::{blocking, lock};
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct Replacements {
@@ -33,14 +33,14 @@ impl Replacements {
     /// Records the peers' keys, applies the retired ones to all connections, and removes invitations that have ended.
     pub(crate) async fn follow(self) {
         loop {
-            next_turn(LOOK_EVERY).await;
+            next_turn(POLL_EVERY).await;
             for (node, key) in self.local.live.take_callers() {
                 for (name, value) in keys::observe(&self.register.copy(), &node, &key, self.replicates(&node)) {
                     self.register.set_text(&name, value);
                 }
             }
             let copy = self.register.copy();
-            self.local.live.now().tls.retired.set(keys::former_keys(&copy));
+            self.local.live.current().tls.retired.set(keys::former_keys(&copy));
             let nodes = self.local.config.cluster.nodes.iter().map(|node| node.name.clone());
             for node in nodes.filter(|node| keys::last_replacement(&copy, node).is_some()) {
                 let in_use = keys::current_key(&copy, &node).filter(|_| self.replicates(&node));
@@ -59,10 +59,10 @@ impl Replacements {
     fn remove_if_ended(&self, node: &str, key_in_use: Option<&str>) -> std::io::Result<()> {
         let (directory, _one_at_a_time) = (directory_of(&self.local.config), lock(&self.files));
         let last_replacement = keys::last_replacement(&self.register.copy(), node).unwrap_or(0);
-        let has_ended = |it: Invitation| {
-            unix_ms() >= it.expires_unix_ms
-                || last_replacement > it.revision
-                || Some(it.fingerprint.as_str()) == key_in_use
+        let has_ended = |invitation: Invitation| {
+            unix_ms() >= invitation.expires_unix_ms
+                || last_replacement > invitation.revision
+                || Some(invitation.fingerprint.as_str()) == key_in_use
         };
         match Invitation::read(&directory, node)?.is_some_and(has_ended) {
             true => Invitation::remove(&directory, node),
@@ -96,7 +96,7 @@ impl Joining for Replacements {
     async fn redeem(&self, request: Request<RedeemRequest>) -> Result<Response<Credentials>, Status> {
         let certificates = request.peer_certs().unwrap_or_default();
         let name = certificates.first().and_then(node_name).unwrap_or_default();
-        let current = self.local.live.now();
+        let current = self.local.live.current();
         let node = invitation::invited_node(&name).and_then(|node| current.node(node));
         let (node, token) = (node.zip(certificates.first().and_then(key_fingerprint)))
             .ok_or_else(|| Status::permission_denied("this request needs the certificate of a join token"))?;

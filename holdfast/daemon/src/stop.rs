@@ -11,8 +11,8 @@ pub(crate) struct Stop(watch::Receiver<bool>);
 
 impl Stop {
     pub(crate) fn listen() -> anyhow::Result<Self> {
-        let (say, heard) = watch::channel(false);
-        let (ready, listens) = oneshot::channel();
+        let (flag_sender, flag) = watch::channel(false);
+        let (ready, is_listening) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         let listen = async move {
             let signals = [SignalKind::terminate(), SignalKind::interrupt()].map(signal);
@@ -24,16 +24,18 @@ impl Stop {
                 _ = terminate.recv() => {}
                 _ = interrupt.recv() => {}
             }
-            say.send_replace(true);
+            flag_sender.send_replace(true);
         };
         let thread = std::thread::Builder::new().name("hf-signals".into());
         thread.spawn(move || runtime.block_on(listen))?;
-        listens.blocking_recv().context("listening for SIGTERM and SIGINT")?;
-        Ok(Self(heard))
+        is_listening
+            .blocking_recv()
+            .context("listening for SIGTERM and SIGINT")?;
+        Ok(Self(flag))
     }
 
-    pub(crate) async fn said(&self) {
+    pub(crate) async fn requested(&self) {
         // The error can be ignored, because the sender is dropped only after it has set the flag.
-        let _ = self.0.clone().wait_for(|said| *said).await;
+        let _ = self.0.clone().wait_for(|is_set| *is_set).await;
     }
 }

@@ -24,7 +24,7 @@ const REPEAT_WAIT_MS: u64 = 20_000;
 /// The timeout for the replicator's next view. It is needed because a replicator that has stopped publishes no more
 /// views.
 const VIEW_WITHIN_MS: u64 = 2_000;
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_EVERY: Duration = Duration::from_millis(50);
 
 type Events = mpsc::Sender<Result<SwitchoverEvent, Status>>;
 /// The name of the node that has taken the role.
@@ -70,7 +70,7 @@ async fn carry_out(
     if matches!(outcome, Err(SwitchoverError::NoStandby | SwitchoverError::Unfit { .. })) {
         await_next_view(local).await;
         if let Some((name, is_forcible)) = worse_target(local, &request.to)
-            && let Some(target) = peers.fresh(&name).await.or_else(|| peers.heard(&name))
+            && let Some(target) = peers.fresh_status(&name).await.or_else(|| peers.last_status(&name))
         {
             return match is_forcible && request.force {
                 true => force(local, peers, register, target, events).await,
@@ -78,20 +78,20 @@ async fn carry_out(
             };
         }
     }
-    serving(local, peers, outcome).await
+    await_serving(local, peers, outcome).await
 }
 
 async fn await_next_view(local: &LocalNode) {
     let since_ms = boottime_ms();
     while local.view().at_ms <= since_ms && boottime_ms() < since_ms + VIEW_WITHIN_MS {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_EVERY).await;
     }
 }
 
 /// Waits while a procedure keeps the PBX down, and while a package update runs on the target, because the package's
 /// scripts would stop a PBX that has just moved there. Returns false if the operator has given up waiting.
 async fn await_turn(local: &LocalNode, to: &str, events: &Events) -> bool {
-    let (began_ms, mut told_ms) = (boottime_ms(), None);
+    let (began_ms, mut reported_ms) = (boottime_ms(), None);
     let obstacle = || match decide(local, to)?.0 {
         Reason::AwaitsUpdate(node) if boottime_ms() < began_ms + UPDATE_WITHIN_MS => {
             let name = &local.config.cluster.nodes[node.index()].name;
@@ -101,11 +101,11 @@ async fn await_turn(local: &LocalNode, to: &str, events: &Events) -> bool {
         _ => None,
     };
     while let Some(why) = obstacle() {
-        if told_ms.is_none_or(|told_ms| boottime_ms() >= told_ms + REPEAT_WAIT_MS) {
-            told_ms = Some(boottime_ms());
+        if reported_ms.is_none_or(|reported_ms| boottime_ms() >= reported_ms + REPEAT_WAIT_MS) {
+            reported_ms = Some(boottime_ms());
             report_step(events, format!("Waiting: {why}")).await;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_EVERY).await;
         if events.is_closed() {
             return false;
         }
@@ -122,7 +122,7 @@ fn decide(local: &LocalNode, to: &str) -> Option<(Reason, Facts)> {
         name => Some(
             Node::ALL
                 .into_iter()
-                .find(|it| nodes[it.index()].name == name && Some(*it) != facts.holder())?,
+                .find(|node| nodes[node.index()].name == name && Some(*node) != facts.holder())?,
         ),
     };
     facts.orders.switchover = Some(Switchover { to, force: false });
@@ -178,7 +178,7 @@ async fn force(
 ) -> Result<SwitchoverEvent, Status> {
     report_step(events, format!("Warning: {}", drawbacks(&target))).await;
     if target.findings.is_some() {
-        return serving(local, peers, switch_over(local, target.name, true, events).await).await;
+        return await_serving(local, peers, switch_over(local, target.name, true, events).await).await;
     }
     // A target that reports no `findings` runs an older release. It would pass the active role on to another node, so
     // tell it beforehand that the switchover is forced.
@@ -186,7 +186,7 @@ async fn force(
     register.announce(key, local.view().term.to_string()).await;
     let timers = &local.config.timers;
     tokio::time::sleep(timers.tick * timers.heartbeat_ticks * 3).await;
-    let last = serving(
+    let last = await_serving(
         local,
         peers,
         switch_over(local, target.name.clone(), true, events).await,
@@ -207,11 +207,11 @@ async fn switch_over(local: &LocalNode, to: String, is_forced: bool, events: &Ev
     });
     // The first step is announced only when the switchover has begun, because the request may be refused.
     let has_begun = || local.view().handover.is_some();
-    let is_anothers = has_begun();
+    let was_running_before = has_begun();
     let ended = loop {
-        match tokio::time::timeout(LOOK_EVERY, &mut handing_over).await {
+        match tokio::time::timeout(POLL_EVERY, &mut handing_over).await {
             Ok(outcome) => break Some(outcome),
-            Err(_) if has_begun() && !is_anothers => break None,
+            Err(_) if has_begun() && !was_running_before => break None,
             Err(_) => {}
         }
     };
@@ -230,7 +230,7 @@ async fn switch_over(local: &LocalNode, to: String, is_forced: bool, events: &Ev
 
 /// Waits until the new active node serves the files and holds the VIP, because the operator expects to use that node
 /// when the command returns. The PBX's units may take longer to start.
-async fn serving(local: &LocalNode, peers: &Peers, outcome: Outcome) -> Result<SwitchoverEvent, Status> {
+async fn await_serving(local: &LocalNode, peers: &Peers, outcome: Outcome) -> Result<SwitchoverEvent, Status> {
     let active = outcome.map_err(|why| Status::failed_precondition(why.to_string()))?;
     let until_ms = boottime_ms() + SERVING_MS_MAX;
     let is_serving = |status: &NodeStatus| {
@@ -238,14 +238,14 @@ async fn serving(local: &LocalNode, peers: &Peers, outcome: Outcome) -> Result<S
             && (local.running().vip.is_none() || status.agent.as_ref().is_some_and(|report| report.vip_held))
     };
     while boottime_ms() < until_ms {
-        if peers.fresh(&active).await.as_ref().is_some_and(is_serving) {
+        if peers.fresh_status(&active).await.as_ref().is_some_and(is_serving) {
             return Ok(SwitchoverEvent {
                 step: String::new(),
                 done: true,
                 active,
             });
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_EVERY).await;
     }
     Err(Status::deadline_exceeded(format!(
         "{active} has the active role, but after {} s it does not serve the files or hold the VIP; `holdfast status` shows why",

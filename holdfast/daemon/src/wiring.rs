@@ -269,7 +269,7 @@ impl Tasks {
         tasks.spawn_restarting(repairer, repair::follow);
         tasks.spawn_restarting(repairer, repair::follow_scrub);
         tasks.spawn_restarting(repairer, repair::watch_digests);
-        tasks.spawn_restarting(&parts.integrity, integrity::keep_trust);
+        tasks.spawn_restarting(&parts.integrity, integrity::persist_trust);
         tasks.spawn_restarting(&parts.local, last_heard::follow);
         tasks.spawn_restarting(&parts.local, crate::remote::limit_rate);
         tasks.spawn_restarting(&parts.local, crate::remote::watch_writes);
@@ -338,9 +338,9 @@ impl Tasks {
 
 /// Passes a peer's status to the parts of the daemon that act on it.
 fn dispatch_peer_status(parts: &Sources, from: NodeId, status: &NodeStatus) {
-    parts.register.hear(status);
+    parts.register.merge_from_status(status);
     parts.integrity.hear_trust(from, status);
-    membership::hear(&parts.local, &parts.peers, from, status);
+    membership::adopt_from_status(&parts.local, &parts.peers, from, status);
     recovery::announce_move(&parts.local, &parts.peers, status);
     let is_active = status.role() == Role::Active && parts.local.active().as_ref() == Some(&status.name);
     if is_active && let Some(agent) = &status.agent {

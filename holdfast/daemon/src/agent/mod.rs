@@ -180,7 +180,7 @@ impl AgentLink {
 
     /// Returns true if the active node is a peer whose PBX has been healthy for its units' whole `restart_window_ms`.
     fn is_pbx_stable_elsewhere(&self) -> bool {
-        let active = self.local.active().and_then(|name| self.peers.heard(&name));
+        let active = self.local.active().and_then(|name| self.peers.last_status(&name));
         active
             .and_then(|status| status.agent)
             .is_some_and(|agent| agent.pbx_stable)
@@ -201,7 +201,7 @@ impl AgentLink {
         let lacks_units = self.lacks_units();
         let is_switchover_forced = self.is_switchover_forced();
         let orders = self.register.current();
-        let config = self.local.live.now();
+        let config = self.local.live.current();
         let is_held_by_procedure = self.is_held_by_procedure(&orders);
         let state = self.state();
         let mut facts = AgentFacts::of(state.report.as_ref(), state.is_mountable);

@@ -56,15 +56,15 @@ impl super::AgentLink {
         // Begin with the configuration that the daemon runs with. Then replace the settings that a reload can change
         // with their current values.
         let mut settings = summary::settings(&holdfast_config::Config {
-            classes: self.local.live.now().config.classes.clone(),
+            classes: self.local.live.current().config.classes.clone(),
             ..holdfast_config::Config::clone(&self.local.running())
         });
-        let write_behind = self.local.live.now().config.recordings.write_behind;
+        let write_behind = self.local.live.current().config.recordings.write_behind;
         settings.insert("recordings.write_behind".to_owned(), write_behind.to_string());
         let keep_for = self
             .local
             .live
-            .now()
+            .current()
             .config
             .recordings
             .archive
@@ -74,8 +74,11 @@ impl super::AgentLink {
             "archive.keep_for".to_owned(),
             keep_for.map_or("none".to_owned(), |period| format!("{} s", period.as_secs())),
         );
-        settings.insert("cluster".to_owned(), summary::priorities(&self.local.live.now().config));
-        settings.extend(self.local.live.now().fingerprints.clone());
+        settings.insert(
+            "cluster".to_owned(),
+            summary::priorities(&self.local.live.current().config),
+        );
+        settings.extend(self.local.live.current().fingerprints.clone());
         settings.extend(self.units_config().map(|units| ("unit".to_owned(), units.summary)));
         settings
     }

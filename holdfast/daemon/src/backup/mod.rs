@@ -18,7 +18,7 @@ use holdfast_storage::types::Ino;
 use crate::local::LocalNode;
 use crate::orders::Register;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// The facts about backups and restores that the status needs from the store.
 #[derive(Default)]
@@ -53,13 +53,13 @@ pub(crate) fn file_system_created_ns(local: &LocalNode) -> u64 {
 pub(crate) async fn watch(local: Arc<LocalNode>, register: Arc<Register>, facts: Arc<Facts>) {
     loop {
         let (local, register, facts) = (local.clone(), register.clone(), facts.clone());
-        let look = move || {
+        let read_facts = move || {
             if local.config.file.with_file_name(SETTINGS_FILE).exists() {
                 health::mark_set_up(&register);
             }
             facts.read(&local);
         };
-        let _ = tokio::task::spawn_blocking(look).await;
-        next_turn(LOOK_EVERY).await;
+        let _ = tokio::task::spawn_blocking(read_facts).await;
+        next_turn(POLL_EVERY).await;
     }
 }

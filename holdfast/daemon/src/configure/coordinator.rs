@@ -71,7 +71,7 @@ fn explain(error: &PeerError) -> String {
 impl CoordinatorService {
     /// Returns the nodes that were not removed, in the order of the configuration.
     fn members(&self) -> Result<Vec<(String, Member)>, Status> {
-        let current = self.local.live.now();
+        let current = self.local.live.current();
         let nodes = current.config.cluster.nodes.iter().filter(|node| !node.removed);
         let member = |node: &holdfast_config::Node| {
             if node.name == current.own().name {
@@ -96,12 +96,12 @@ impl CoordinatorService {
 }
 
 /// The state of one node during one `apply`.
-struct Part {
+struct NodeProgress {
     member: Member,
     outcome: NodeOutcome,
 }
 
-impl Part {
+impl NodeProgress {
     fn vote(&self) -> Vote {
         match &self.outcome.prepared {
             None if !self.outcome.absent_because.is_empty() => Vote::Absent,
@@ -122,7 +122,7 @@ impl Part {
 
     async fn prepare(&mut self, request: &PrepareRequest, peers: &Peers) {
         let is_resyncing = peers
-            .heard(&self.outcome.node)
+            .last_status(&self.outcome.node)
             .is_some_and(|status| status.copy.is_some());
         let prepared = call!(&self.member, prepare(request.clone()), STEP_WITHIN).await;
         // A node of an older release must not be skipped as absent, because it would not install the change later.
@@ -163,7 +163,7 @@ impl Part {
 
 async fn apply(
     service: CoordinatorService,
-    mut parts: Vec<Part>,
+    mut parts: Vec<NodeProgress>,
     request: PrepareRequest,
     dry_run: bool,
 ) -> Result<ApplyAnswer, Status> {
@@ -180,7 +180,7 @@ async fn apply(
             break;
         }
     }
-    let votes = Vec::from_iter(parts.iter().map(Part::vote));
+    let votes = Vec::from_iter(parts.iter().map(NodeProgress::vote));
     let verdict = if service.local.view().alone {
         configuration::verdict_alone(&votes)
     } else {
@@ -248,7 +248,7 @@ impl Coordinator for CoordinatorService {
             text,
             force,
         };
-        let part = |(node, member)| Part {
+        let part = |(node, member)| NodeProgress {
             member,
             outcome: NodeOutcome {
                 node,

@@ -33,7 +33,7 @@ impl InEffect {
     /// `candidate`, the remembered ones and the daemon's own against the agent's fingerprint. If none match, the units
     /// are unknown. If the agent reports no fingerprint, the daemon's own units count as known.
     pub(super) fn config(&self, candidate: &Config) -> (Config, bool) {
-        let mut config = self.local.live.now().config.clone();
+        let mut config = self.local.live.current().config.clone();
         let Some(reported) = self.agent.units_config() else {
             return (config, true);
         };

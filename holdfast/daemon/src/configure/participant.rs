@@ -40,10 +40,10 @@ pub(crate) struct ParticipantService {
     recordings: Arc<Sessions>,
     installs: Arc<install::State>,
     in_effect: Arc<InEffect>,
-    open: Arc<Mutex<Option<Open>>>,
+    open: Arc<Mutex<Option<OpenTransaction>>>,
 }
 
-struct Open {
+struct OpenTransaction {
     id: u64,
     /// The coordinator has sent `Commit`, as it does when a node runs an older release.
     is_committed: bool,
@@ -78,7 +78,7 @@ impl ParticipantService {
         blocking(move || step(&this)).await?.map(Response::new)
     }
 
-    fn open(&self) -> MutexGuard<'_, Option<Open>> {
+    fn open(&self) -> MutexGuard<'_, Option<OpenTransaction>> {
         lock(&self.open)
     }
 
@@ -128,7 +128,7 @@ impl ParticipantService {
         };
         let mut review = Review::of_text(file, &text);
         preflight::check(&mut review);
-        let mut prepared = self.judge(&review, &present, request.force);
+        let mut prepared = self.validate(&review, &present, request.force);
         if let Some(config) = review.config() {
             let before = Review::of_text(file, &present);
             if let Some(draft) = before.draft() {
@@ -142,7 +142,7 @@ impl ParticipantService {
             let is_kept =
                 |old: &Unit| (config.units.iter()).any(|new| new.name == old.name && !old.needs_restart_for(new));
             prepared.interrupts_calls =
-                (self.in_effect.config(config).0.units.iter()).any(|it| it.critical && !is_kept(it));
+                (self.in_effect.config(config).0.units.iter()).any(|unit| unit.critical && !is_kept(unit));
             if let Some(archive) = config
                 .recordings
                 .archive
@@ -162,7 +162,7 @@ impl ParticipantService {
                     .map_err(|error| self.file_error("replace", &error))?;
             }
             let replacement = (text != present).then(|| Replacement::prepare(file, original, &text));
-            *open = Some(Open {
+            *open = Some(OpenTransaction {
                 id: request.transaction,
                 is_committed: false,
                 replacement: replacement
@@ -175,7 +175,7 @@ impl ParticipantService {
 
     /// Refuses a configuration with errors. Without `force`, it also refuses warnings that the configuration in effect
     /// does not have.
-    fn judge(&self, review: &Review, present: &str, force: bool) -> Prepared {
+    fn validate(&self, review: &Review, present: &str, force: bool) -> Prepared {
         let mut findings = review.findings();
         let refusal = match review.config() {
             None => "the new configuration has errors",
@@ -211,7 +211,7 @@ impl ParticipantService {
         }
     }
 
-    fn take(&self, id: u64) -> Option<Open> {
+    fn take(&self, id: u64) -> Option<OpenTransaction> {
         self.open().take_if(|open| open.id == id)
     }
 

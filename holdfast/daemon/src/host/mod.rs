@@ -82,7 +82,7 @@ impl Machine for HostService {
 
     async fn get_equipment(&self, request: Request<Done>) -> Result<Response<Equipment>, Status> {
         admit(&self.local.live, &request)?;
-        let current = self.local.live.now();
+        let current = self.local.live.current();
         let read = blocking(move || equipment::read(current.edited.as_ref().unwrap_or(&current.config))).await?;
         read.map(Response::new).map_err(|error| refusal(&error))
     }

@@ -79,7 +79,7 @@ fn only_adds_vip_and_units(local: &LocalNode, next: &Config) -> bool {
     !local.needs_agent()
         && next.vip.is_some()
         && !version::is_replaced()
-        && flatten(&without) == flatten(&local.live.now().config)
+        && flatten(&without) == flatten(&local.live.current().config)
 }
 
 fn adopt(host: &HostService, next: &Config) -> Result<()> {

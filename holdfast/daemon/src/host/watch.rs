@@ -58,22 +58,24 @@ impl Watcher {
     fn survey(&mut self, config: &Config, run: Option<u64>) -> Surveyed {
         self.rounds = (self.rounds + 1) % RETRY_ROUNDS;
         let (found, may_retry) = (Fail2ban::find(), self.rounds == 0);
-        let earlier = self
-            .known
-            .take_if(|(before, then, jails)| *before != found || *then != run || (jails.is_err() && may_retry));
+        let earlier = self.known.take_if(|(before, earlier_run, jails)| {
+            *before != found || *earlier_run != run || (jails.is_err() && may_retry)
+        });
         let read = || {
-            let mut jails = found
-                .as_ref()
-                .map_or(Ok(Jails::default()), |it| it.refresh(config).and_then(|()| it.jails()));
-            if let (Ok(jails), Some((_, _, Ok(earlier)))) = (&mut jails, earlier.filter(|it| it.0 == found)) {
+            let mut jails = found.as_ref().map_or(Ok(Jails::default()), |fail2ban| {
+                fail2ban.refresh(config).and_then(|()| fail2ban.jails())
+            });
+            if let (Ok(jails), Some((_, _, Ok(earlier)))) = (&mut jails, earlier.filter(|entry| entry.0 == found)) {
                 jails.remember(earlier);
             }
             (found.clone(), run, jails)
         };
         let (.., jails) = &*self.known.get_or_insert_with(read);
-        let mut pbx_jails = jails.as_ref().map(|it| it.of_pbx(config)).unwrap_or_default();
+        let mut pbx_jails = jails.as_ref().map(|jails| jails.of_pbx(config)).unwrap_or_default();
         if jails.is_ok() && (std::mem::replace(&mut self.opened, run) != run || (self.failure.is_some() && may_retry)) {
-            let error = run.and(found.as_ref()).and_then(|it| it.reopen(&pbx_jails).err());
+            let error = run
+                .and(found.as_ref())
+                .and_then(|fail2ban| fail2ban.reopen(&pbx_jails).err());
             self.failure = error.map(|error| format!("fail2ban does not read the PBX's log: {error:#}"));
         }
         pbx_jails.retain(|_| found.as_ref().is_some_and(Fail2ban::runs));
@@ -97,12 +99,12 @@ pub(crate) async fn watch(
 ) {
     let mut watcher = Watcher::default();
     loop {
-        let current = local.live.now();
+        let current = local.live.current();
         let run = agent
             .state()
             .report
             .as_ref()
-            .map(|it| it.units_healthy_unix_ms)
+            .map(|report| report.units_healthy_unix_ms)
             .filter(|since| *since > 0 && local.is_active());
         let survey = move || {
             watcher.update_firewall(&Config {
@@ -118,10 +120,10 @@ pub(crate) async fn watch(
         (found, watcher) = blocking(survey).await.unwrap_or_default();
         let missing = peers.client.names().into_iter().find_map(|peer| {
             let jail = peers
-                .heard(&peer)?
+                .last_status(&peer)?
                 .pbx_jails
                 .into_iter()
-                .find(|it| !found.pbx_jails.contains(it))?;
+                .find(|jail| !found.pbx_jails.contains(jail))?;
             Some(
                 Kind::Fail2banNotGuarding
                     .notice(format!("fail2ban's jail {jail} runs on {peer}, but not on this node")),

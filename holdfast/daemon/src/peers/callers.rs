@@ -16,7 +16,7 @@ pub(crate) fn admit<T>(live: &Live, request: &Request<T>) -> Result<(), Status> 
         return Ok(());
     };
     let name = certificates.first().and_then(node_name).unwrap_or_default();
-    let current = live.now();
+    let current = live.current();
     let refuse = |why: String| Err(Status::permission_denied(why));
     let Some(node) = current.node(&name) else {
         return refuse(format!("{name:?} is not a node of this cluster"));
@@ -36,7 +36,7 @@ pub(crate) fn admit<T>(live: &Live, request: &Request<T>) -> Result<(), Status> 
 
 /// Returns the Raft id of the calling peer, which is identified by its certificate and must pass `admit`. If `named` is
 /// set, it must be the name in the certificate.
-pub(crate) fn asking<T>(local: &LocalNode, request: &Request<T>, named: Option<&str>) -> Result<u64, Status> {
+pub(crate) fn calling_peer_id<T>(local: &LocalNode, request: &Request<T>, named: Option<&str>) -> Result<u64, Status> {
     admit(&local.live, request)?;
     let certificates = request.peer_certs();
     let name = certificates.as_ref().and_then(|all| all.first()).and_then(node_name);

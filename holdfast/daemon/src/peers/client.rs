@@ -14,8 +14,8 @@ use crate::live::{Current, Live};
 use crate::sync::lock;
 use crate::words;
 
-const ECHO_EVERY: Duration = Duration::from_secs(2);
-const ECHO_WITHIN: Duration = Duration::from_secs(3);
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(2);
+const KEEPALIVE_WITHIN: Duration = Duration::from_secs(3);
 
 /// Why a request to a peer failed. Each message is a clause in which "it" means the peer.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +78,7 @@ impl Client {
 
     /// Returns the peers that were not removed.
     pub(crate) fn names(&self) -> Vec<String> {
-        let current = self.live.now();
+        let current = self.live.current();
         let peers = current
             .config
             .cluster
@@ -90,7 +90,7 @@ impl Client {
 
     /// Returns the shared channel to a peer. The returned channel keeps its address even if the peer moves later.
     pub(crate) fn channel(&self, name: &str) -> Result<Channel, PeerError> {
-        let (current, mut channels) = (self.live.now(), lock(&self.channels));
+        let (current, mut channels) = (self.live.current(), lock(&self.channels));
         if channels
             .get(name)
             .is_none_or(|(made_for, _)| !Arc::ptr_eq(made_for, &current))
@@ -102,7 +102,7 @@ impl Client {
 
     /// Returns a new channel, for a transfer that must not delay other requests.
     pub(crate) fn bulk_channel(&self, name: &str) -> Result<Channel, PeerError> {
-        let current = self.live.now();
+        let current = self.live.current();
         let peer = current
             .node(name)
             .filter(|peer| !peer.removed)
@@ -133,8 +133,8 @@ fn channel(current: &Current, peer: &Node) -> Channel {
     // for about as long as the outage lasted.
     route.connect_lazy(|endpoint| {
         endpoint
-            .http2_keep_alive_interval(ECHO_EVERY)
-            .keep_alive_timeout(ECHO_WITHIN)
+            .http2_keep_alive_interval(KEEPALIVE_EVERY)
+            .keep_alive_timeout(KEEPALIVE_WITHIN)
     })
 }
 

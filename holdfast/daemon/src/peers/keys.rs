@@ -32,7 +32,7 @@ fn check(live: &Live, request: &Request) -> Result<(), String> {
     let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
     let certificates = connection.and_then(TlsConnectInfo::peer_certs).unwrap_or_default();
     let certificate = certificates.first().ok_or("this port needs a certificate")?;
-    let (name, current) = (node_name(certificate).unwrap_or_default(), live.now());
+    let (name, current) = (node_name(certificate).unwrap_or_default(), live.current());
     if current.tls.retired.contains(certificate) {
         return Err(retirement(&name));
     }
@@ -41,7 +41,7 @@ fn check(live: &Live, request: &Request) -> Result<(), String> {
             "this token needs a newer release of `holdfast join`; upgrade the package on the new machine".into(),
         );
     }
-    let from = connection.and_then(|it| it.get_ref().remote_addr());
+    let from = connection.and_then(|info| info.get_ref().remote_addr());
     let is_member = |node: &holdfast_config::Node| from.is_some_and(|from| from.ip().to_canonical() == node.address);
     if current.node(&name).is_some_and(is_member)
         && let Some(key) = key_fingerprint(certificate)

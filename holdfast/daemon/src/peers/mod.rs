@@ -6,7 +6,7 @@ mod client;
 mod keys;
 mod poll;
 
-pub(crate) use callers::{admit, asking};
+pub(crate) use callers::{admit, calling_peer_id};
 pub(crate) use client::{Client, PeerError, forward, within};
 pub(crate) use keys::guard;
 pub(crate) use poll::{Heard, Peers};

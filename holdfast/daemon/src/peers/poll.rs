@@ -70,7 +70,7 @@ impl Peers {
     }
 
     /// Returns a peer's status, unless the last request for it has failed.
-    pub(crate) fn heard(&self, peer: &str) -> Option<NodeStatus> {
+    pub(crate) fn last_status(&self, peer: &str) -> Option<NodeStatus> {
         let state = self.state();
         let known = state.peers.get(peer).filter(|_| !state.silent.contains_key(peer));
         known.map(|heard| heard.status.clone())
@@ -95,7 +95,7 @@ impl Peers {
     }
 
     /// Returns a status that the peer has produced after this call.
-    pub(crate) async fn fresh(&self, peer: &str) -> Option<NodeStatus> {
+    pub(crate) async fn fresh_status(&self, peer: &str) -> Option<NodeStatus> {
         let demand = self.demands.get(peer)?;
         demand.requested.send_modify(|count| *count += 1);
         let (wanted, mut served) = (*demand.requested.borrow(), demand.served.subscribe());
@@ -104,7 +104,7 @@ impl Peers {
             .await
             .ok()?
             .ok()?;
-        self.heard(peer)
+        self.last_status(peer)
     }
 
     /// Briefly waits for a fresh status of each peer that is likely to answer.
@@ -119,17 +119,17 @@ impl Peers {
             .demands
             .keys()
             .filter(|name| replicates(name) || !self.state().silent.contains_key(*name));
-        let asked = Vec::from_iter(likely.map(|name| self.fresh(name)));
+        let asked = Vec::from_iter(likely.map(|name| self.fresh_status(name)));
         let _ = timeout(REFRESH_WITHIN, futures::future::join_all(asked)).await;
     }
 
-    /// Polls both peers forever. `hear` gets each answer before any other part of the daemon can see it.
-    pub(crate) async fn poll(&self, hear: &(dyn Fn(NodeId, &NodeStatus) + Sync)) {
+    /// Polls both peers forever. `on_status` gets each answer before any other part of the daemon can see it.
+    pub(crate) async fn poll(&self, on_status: &(dyn Fn(NodeId, &NodeStatus) + Sync)) {
         futures::future::join_all(Vec::from_iter(self.demands.iter().map(|(name, demand)| async move {
             let mut requests = demand.requested.subscribe();
             loop {
                 let requested = *requests.borrow_and_update();
-                self.ask(name, hear).await;
+                self.ask(name, on_status).await;
                 demand.served.send_replace(requested);
                 tokio::select! {
                     () = next_turn(Duration::from_millis(EVERY_MS)) => {}
@@ -140,7 +140,7 @@ impl Peers {
         .await;
     }
 
-    async fn ask(&self, peer: &str, hear: &(dyn Fn(NodeId, &NodeStatus) + Sync)) {
+    async fn ask(&self, peer: &str, on_status: &(dyn Fn(NodeId, &NodeStatus) + Sync)) {
         let request = |to| async { ControlClient::new(to).get_node_status(NodeStatusRequest {}).await };
         let mut status = match self.client.call(peer, ANSWER_WITHIN, request).await {
             Ok(status) => status,
@@ -148,7 +148,7 @@ impl Peers {
         };
         if let Some(id) = self.local.id_of(peer) {
             self.local.screen(id, &mut status);
-            hear(id, &status);
+            on_status(id, &status);
             // It has updated the relation, and would only enlarge the status of the cluster.
             status.summary = None;
         }

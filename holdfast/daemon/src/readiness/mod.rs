@@ -33,12 +33,12 @@ pub(crate) async fn follow(local: Arc<LocalNode>, peers: Arc<Peers>, agent: Arc<
         if local.is_active() {
             (last_active, last_healthy) = (None, None);
             let (store, uses_names) = (local.handle.store().clone(), uses_host_accounts(&local));
-            let look = move || (if uses_names { owners.named(&store) } else { Vec::new() }, owners);
+            let find_accounts = move || (if uses_names { owners.named(&store) } else { Vec::new() }, owners);
             let accounts;
-            (accounts, owners) = blocking(look).await.unwrap_or_default();
+            (accounts, owners) = blocking(find_accounts).await.unwrap_or_default();
             agent.set_readiness(accounts, Vec::new());
         } else if !local.config.never_serves() {
-            let active = local.active().and_then(|name| peers.heard(&name));
+            let active = local.active().and_then(|name| peers.last_status(&name));
             last_active = active.filter(|status| status.role() == Role::Active).or(last_active);
             let Some(active) = last_active.clone() else { continue };
             if active.agent.iter().any(|agent| {
@@ -66,14 +66,14 @@ pub(crate) async fn follow(local: Arc<LocalNode>, peers: Arc<Peers>, agent: Arc<
 /// Returns true if a critical unit runs outside a container. A container has its own users, so the host's accounts do
 /// not matter to it.
 fn uses_host_accounts(local: &LocalNode) -> bool {
-    let current = local.live.now();
+    let current = local.live.current();
     let mut units = current.edited.as_ref().unwrap_or(&current.config).units.iter();
     units.any(|unit| unit.critical && !matches!(unit.control, UnitControl::Compose(_)))
 }
 
 fn ports(local: &LocalNode, agent: &AgentLink, active: &NodeStatus) -> Option<Vec<Notice>> {
     let theirs = Ports(
-        local.live.now().node(&active.name)?.address,
+        local.live.current().node(&active.name)?.address,
         &active.agent.as_ref()?.listeners,
     );
     Some(taken_ports(

@@ -49,8 +49,8 @@ pub(crate) async fn record_healthy_runs(local: Arc<LocalNode>, agent: Arc<AgentL
         // checks see it.
         let before = std::mem::replace(&mut last_since, run.as_ref().map(|(since, _)| *since));
         let run = run.filter(|_| before == last_since);
-        let has_turned = std::mem::replace(&mut was_proven, run.is_some()) != run.is_some();
-        if run.is_none() && !has_turned {
+        let has_changed = std::mem::replace(&mut was_proven, run.is_some()) != run.is_some();
+        if run.is_none() && !has_changed {
             continue;
         }
         let recorded = register.current().by_key.remove(&key).unwrap_or_default();
@@ -58,7 +58,7 @@ pub(crate) async fn record_healthy_runs(local: Arc<LocalNode>, agent: Arc<AgentL
             Some((since, present)) if recorded.value.is_empty() || unix_ms() < since + SETTLED_MS => present,
             _ => recorded.value.clone(),
         };
-        if has_turned || fingerprint != recorded.value || unix_ms().abs_diff(recorded.unix_ms) > RENEW_EVERY_MS {
+        if has_changed || fingerprint != recorded.value || unix_ms().abs_diff(recorded.unix_ms) > RENEW_EVERY_MS {
             register::record(&*register, &key, true, fingerprint);
         }
     }

@@ -38,7 +38,7 @@ impl Confirmed {
     }
 
     fn in_file(&self) -> DeletionRules {
-        DeletionRules::of(&self.live.now().config.recordings)
+        DeletionRules::of(&self.live.current().config.recordings)
     }
 
     /// Returns the confirmed rules. A new or upgraded cluster has none in the register, so the rules in its file count.
@@ -49,7 +49,7 @@ impl Confirmed {
 
     /// Returns the file's settings, restricted so that they delete no more than the confirmed rules.
     pub(crate) fn settings(&self) -> Settings {
-        self.rules().restrict(self.live.now().config.recordings.clone())
+        self.rules().restrict(self.live.current().config.recordings.clone())
     }
 
     /// Returns the names of the settings in the file that wait for a confirmation, if there are any.

@@ -68,10 +68,10 @@ impl RetentionInputs {
             .client
             .names()
             .iter()
-            .filter(|peer| !self.live.now().is_removed(peer))
+            .filter(|peer| !self.live.current().is_removed(peer))
         {
             // The status of a node that is being resynced has no orders, and does not tell what its release knows.
-            let status = self.peers.heard(peer).filter(|status| status.orders.is_some());
+            let status = self.peers.last_status(peer).filter(|status| status.orders.is_some());
             ensure!(
                 status.map_or(is_recorded, |status| status.knows_legal_holds),
                 "{peer} may run an older release, which would ignore a hold. Upgrade and start it, or remove it. Nothing was changed"

@@ -56,7 +56,7 @@ pub(crate) async fn limit_rate(local: Arc<LocalNode>) {
             .live
             .remote
             .limit
-            .send_if_modified(|it| std::mem::replace(it, limit) != limit)
+            .send_if_modified(|published| std::mem::replace(published, limit) != limit)
     };
     loop {
         let current = changes.borrow_and_update().clone();
@@ -65,11 +65,11 @@ pub(crate) async fn limit_rate(local: Arc<LocalNode>) {
             .priorities
             .of_nodes
             .iter()
-            .position(|it| *it == 0)
-            .filter(|it| *it != config.this);
+            .position(|priority| *priority == 0)
+            .filter(|index| *index != config.this);
         // Even without a rate, this keeps the data short that waits in the kernel ahead of a heartbeat.
-        let unlimited = remote.map(|it| RateLimit {
-            peer: config.cluster.nodes[it].address,
+        let unlimited = remote.map(|index| RateLimit {
+            peer: config.cluster.nodes[index].address,
             bytes_per_s: u32::MAX,
         });
         let Some((remote, mbit_s)) = remote.zip(config.priorities.remote_mbit_s) else {
@@ -117,7 +117,7 @@ pub(crate) async fn measure_round_trips(local: Arc<LocalNode>) {
     let mut measured: BTreeMap<u64, (u64, bool)> = BTreeMap::new();
     loop {
         next_turn(MOMENT).await;
-        let (view, current) = (local.view(), local.live.now());
+        let (view, current) = (local.view(), local.live.current());
         measured.retain(|id, _| view.peers.get(id).is_some_and(|peer| peer.up));
         for id in view.peers.iter().filter(|(_, peer)| peer.up).map(|(id, _)| *id) {
             let is_awaited = *remote.awaited.borrow() == Some(id);

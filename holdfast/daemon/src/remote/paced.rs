@@ -54,7 +54,7 @@ impl AsyncWrite for Paced {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let wanted = self.limit.borrow().and_then(|it| it.towards(self.peer));
+        let wanted = self.limit.borrow().and_then(|limit| limit.towards(self.peer));
         if std::mem::replace(&mut self.applied, wanted) != wanted {
             set_rate(self.stream.as_fd(), wanted)?;
         }

@@ -1,7 +1,7 @@
 //! Fuzzes a peer's repair requests and the scrub's state file.
 
 use super::record::Record;
-use super::scrub::bytes_of;
+use super::scrub::decode_hex;
 use super::wire;
 use holdfast_proto::repair::{BlockRequest, ExamineRequest, MendAnswer, MendRequest, ValueRequest};
 use holdfast_replicator::NodeId;
@@ -29,6 +29,6 @@ pub(in super::super) fn record(data: &[u8]) {
     let text = serde_json::to_vec(&record).expect("plain numbers and texts");
     assert_eq!(serde_json::from_slice::<Record>(&text).ok(), Some(record.clone()));
     if let Some(next) = record.next {
-        let _ = bytes_of(&next);
+        let _ = decode_hex(&next);
     }
 }

@@ -86,7 +86,7 @@ impl Record {
 
     /// Returns true if the metadata must still be verified. This includes a scrub that an older release has begun and
     /// that has read nothing yet.
-    pub(super) fn is_to_verify(&self) -> bool {
+    pub(super) fn needs_verification(&self) -> bool {
         self.unverified || self.next.as_deref() == Some("")
     }
 
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_last_one_found_stays_until_the_next_has_ended() {
+    fn the_last_result_stays_until_the_next_scrub_has_ended() {
         let mut record = Record::default().begin(1000);
         assert_eq!((record.began_unix_ms, record.last), (1000, None));
         (record.keys, record.found, record.next, record.ended_unix_ms) = (7, 3, None, 2000);
@@ -134,18 +134,18 @@ mod tests {
     }
 
     #[test]
-    fn one_that_goes_on_without_its_digest_verifies_that_first() {
-        let folder = tempfile::tempdir().unwrap();
+    fn a_resumed_scrub_verifies_the_digest_first_unless_that_is_done() {
+        let directory = tempfile::tempdir().unwrap();
         let mut record = Record::default().begin(1000);
         record.next = Some("6200".into());
-        record.write(folder.path()).unwrap();
-        assert!(Record::read(folder.path()).is_to_verify());
+        record.write(directory.path()).unwrap();
+        assert!(Record::read(directory.path()).needs_verification());
         record.unverified = false;
-        assert!(!record.is_to_verify());
+        assert!(!record.needs_verification());
     }
 
     #[test]
-    fn the_next_is_due_a_day_after_the_last_began_whatever_the_clock_said_then() {
+    fn the_next_scrub_is_due_after_a_day_even_if_the_clock_was_ahead() {
         const DAY: u64 = 24 * 3_600_000;
         let every_ms = holdfast_config::Scrub::default().every.as_millis() as u64;
         assert!(
@@ -161,17 +161,17 @@ mod tests {
     }
 
     #[test]
-    fn it_comes_back_as_it_was_and_a_broken_one_as_none() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(Record::read(folder.path()), Record::default());
+    fn a_record_is_read_back_and_a_corrupt_one_counts_as_empty() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(Record::read(directory.path()), Record::default());
         let record = Record {
             began_unix_ms: 5,
             next: Some("6200".into()),
             ..Record::default()
         };
-        record.write(folder.path()).unwrap();
-        assert_eq!(Record::read(folder.path()), record);
-        std::fs::write(path(folder.path()), "{\"began").unwrap();
-        assert_eq!(Record::read(folder.path()), Record::default());
+        record.write(directory.path()).unwrap();
+        assert_eq!(Record::read(directory.path()), record);
+        std::fs::write(path(directory.path()), "{\"began").unwrap();
+        assert_eq!(Record::read(directory.path()), Record::default());
     }
 }

@@ -82,14 +82,16 @@ impl Repairer {
     }
 
     /// Returns whether the stored metadata matches the digest. If it does not, the digest is corrected, so that the
-    /// next comparison with the peers shows the difference. `rest` is called between batches of keys.
-    pub(super) async fn verify_at_pace(&self, mut rest: impl FnMut() + Send + 'static) -> Result<bool, StoreError> {
+    /// next comparison with the peers shows the difference. `pause` is called between batches of keys.
+    pub(super) async fn verify_at_pace(&self, mut pause: impl FnMut() + Send + 'static) -> Result<bool, StoreError> {
         let (handle, turn) = (self.local.handle.clone(), self.verifying.clone());
         let verify = async move {
             let _one_at_a_time = turn.lock().await;
             let store = handle.store().clone();
-            let verified =
-                background::run("hf-side-verify", move || digest::verify_at_pace(&store.meta, &mut rest)).await;
+            let verified = background::run("hf-side-verify", move || {
+                digest::verify_at_pace(&store.meta, &mut pause)
+            })
+            .await;
             let Some(mismatch) = verified.ok_or_else(no_thread)?? else {
                 return Ok(true);
             };
@@ -140,7 +142,7 @@ impl Environment for Repairer {
     }
 
     fn members(&self) -> Vec<NodeId> {
-        self.local.live.now().member_ids()
+        self.local.live.current().member_ids()
     }
 
     fn name(&self, node: NodeId) -> String {

@@ -21,23 +21,23 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tonic::Status;
 
 /// The scrub waits this long after the daemon starts, because other work needs the disk first.
-const SETTLE: Duration = Duration::from_secs(60);
+const START_DELAY: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(60);
 const SAVE_EVERY_MS: u64 = 5_000;
 /// Blocks that were being changed during the scrub are checked once more after this delay.
-const AGAIN: Duration = Duration::from_secs(1);
+const RECHECK_AFTER: Duration = Duration::from_secs(1);
 /// For the rate limit, reading one metadata key counts as this many bytes.
 const KEY_COST: u64 = 256;
 /// The maximum number of corrupt blocks that one answer lists.
 const CORRUPT_NAMED: usize = 100;
-const TELL_EVERY: Duration = Duration::from_millis(200);
+const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
 /// The shared state of the scrub. The scrub task updates it, and the status and `holdfast scrub` read it.
 #[derive(Default)]
 pub(in super::super) struct Scrubber {
     state: Mutex<State>,
     /// Wakes the scrub task when an operator requests a scrub.
-    now: Notify,
+    wake: Notify,
 }
 
 #[derive(Default)]
@@ -45,7 +45,7 @@ struct State {
     record: Record,
     keys_total: u64,
     next_unix_ms: u64,
-    trouble: Option<String>,
+    error: Option<String>,
     /// The commands that wait for the scrub. Each is sent the result, because `record` may already describe the next
     /// scrub when the command reads it.
     waiting: Vec<oneshot::Sender<Scrub>>,
@@ -66,7 +66,7 @@ impl State {
             found: record.found,
             mended: record.mended,
             next_unix_ms: if record.next.is_some() { 0 } else { self.next_unix_ms },
-            trouble: self.trouble.clone().unwrap_or_default(),
+            trouble: self.error.clone().unwrap_or_default(),
             metadata_differ: record.metadata_differ,
             unjudged: record.unjudged,
             last: record.last.map(|last| ScrubResult {
@@ -81,14 +81,14 @@ impl State {
     }
 
     /// Returns true if a command is waiting for the scrub, which then runs without a rate limit.
-    fn is_asked(&mut self) -> bool {
+    fn has_waiting_command(&mut self) -> bool {
         self.waiting.retain(|operator| !operator.is_closed());
         !self.waiting.is_empty()
     }
 
     /// Returns the progress for a waiting command. It omits the figures of a scrub that is about to be abandoned.
     fn progress(&self) -> Result<ScrubEvent, Status> {
-        match &self.trouble {
+        match &self.error {
             Some(why) => Err(Status::unavailable(why)),
             None => Ok(ScrubEvent {
                 scrub: (!self.begin_now).then(|| self.message()),
@@ -123,18 +123,18 @@ impl Scrubber {
         repairer: &Repairer,
         events: mpsc::Sender<Result<ScrubEvent, Status>>,
     ) {
-        let (tell, mut told) = oneshot::channel();
+        let (result_sender, mut result) = oneshot::channel();
         {
             let mut state = self.state();
-            state.trouble = None;
+            state.error = None;
             // A periodic scrub restarts from the beginning, because the operator wants everything read now. A scrub
             // that another operator has requested is shared instead.
-            state.begin_now |= !state.is_asked();
-            state.waiting.push(tell);
+            state.begin_now |= !state.has_waiting_command();
+            state.waiting.push(result_sender);
         }
-        self.now.notify_one();
+        self.wake.notify_one();
         loop {
-            let event = match tokio::time::timeout(TELL_EVERY, &mut told).await {
+            let event = match tokio::time::timeout(PROGRESS_EVERY, &mut result).await {
                 Ok(outcome) => Ok(ScrubEvent {
                     scrub: Some(outcome.expect("who waits is told")),
                     damaged: still_corrupt(repairer),
@@ -142,8 +142,8 @@ impl Scrubber {
                 }),
                 Err(_) => self.state().progress(),
             };
-            let goes_on = event.as_ref().is_ok_and(|event| !event.done);
-            if events.send(event).await.is_err() || !goes_on {
+            let is_unfinished = event.as_ref().is_ok_and(|event| !event.done);
+            if events.send(event).await.is_err() || !is_unfinished {
                 return;
             }
         }
@@ -173,23 +173,23 @@ pub(in super::super) async fn follow(repairer: Arc<Repairer>) {
         // now instead of at the next scheduled time.
         state.begin_now |= state.record.next.is_none() && state.record.found > state.record.mended;
     }
-    let _ = tokio::time::timeout(SETTLE, scrubber.now.notified()).await;
+    let _ = tokio::time::timeout(START_DELAY, scrubber.wake.notified()).await;
     loop {
         if !scrubber.state().begin_if_due(unix_ms(), every_ms) {
             let left_ms = scrubber.state().next_unix_ms.saturating_sub(unix_ms());
             // The wait ends when the scrub is due or requested. In both cases the loop checks again.
-            let _ = tokio::time::timeout(Duration::from_millis(left_ms), scrubber.now.notified()).await;
+            let _ = tokio::time::timeout(Duration::from_millis(left_ms), scrubber.wake.notified()).await;
             continue;
         }
-        match through(&repairer).await {
-            Ok(()) => scrubber.state().trouble = None,
+        match run_to_end(&repairer).await {
+            Ok(()) => scrubber.state().error = None,
             Err(error) => {
                 repairer.local.handle.read_failed(&error);
                 let why = format!("reading the store failed: {}", chain(&error));
-                if scrubber.state().trouble.replace(why.clone()).is_none() {
+                if scrubber.state().error.replace(why.clone()).is_none() {
                     tracing::error!(why, "the scrub stopped");
                 }
-                let _ = tokio::time::timeout(RETRY, scrubber.now.notified()).await;
+                let _ = tokio::time::timeout(RETRY, scrubber.wake.notified()).await;
                 // The retry continues at the key that failed. When the next scrub is due, it restarts from the
                 // beginning, so that the data before that key is still scrubbed regularly.
                 let mut state = scrubber.state();
@@ -212,23 +212,23 @@ async fn save(repairer: &Repairer) {
 }
 
 /// Runs the scrub from its saved position to the end, or until a new scrub is requested.
-async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
+async fn run_to_end(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
     let scrubber = &repairer.scrubber;
     let store = repairer.local.handle.store().clone();
     let rate = repairer.local.config.scrub.rate;
     let mut saved_ms = boottime_ms();
     scrubber.state().keys_total = store.meta.count()?;
-    let is_to_verify = scrubber.state().record.is_to_verify();
+    let needs_verification = scrubber.state().record.needs_verification();
     let mut unverified = None;
-    if is_to_verify {
-        let asked = scrubber.clone();
+    if needs_verification {
+        let shared_scrubber = scrubber.clone();
         let mut since = boottime_ms();
         // The sender is dropped with this future when the daemon stops. The pauses below then return at once.
-        let (_here, gone) = std::sync::mpsc::channel::<()>();
+        let (_alive, stopped) = std::sync::mpsc::channel::<()>();
         let pause = move || {
-            if !asked.state().is_asked() {
+            if !shared_scrubber.state().has_waiting_command() {
                 let took_ms = boottime_ms().saturating_sub(since);
-                let _ = gone.recv_timeout(rest(0, digest::KEYS_AT_ONCE, rate, took_ms));
+                let _ = stopped.recv_timeout(rate_limit_pause(0, digest::KEYS_AT_ONCE, rate, took_ms));
             }
             since = boottime_ms();
         };
@@ -258,7 +258,7 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
             state.record.next.clone().unwrap_or_default()
         };
         // The saved position is a key in hexadecimal. If that text is invalid, the scrub starts from the first key.
-        let from = bytes_of(&from).unwrap_or_default();
+        let from = decode_hex(&from).unwrap_or_default();
         let since = boottime_ms();
         let reading = store.clone();
         let read = background::run("hf-side-scrub", move || scrub::step(&reading, &from));
@@ -277,7 +277,7 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
         let suspected: Vec<(Ino, u64)> = suspects.into_iter().chain(damaged).collect();
         let mut repaired = repairer.repair(&suspected).await;
         if !repaired.undecided.is_empty() {
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RECHECK_AFTER).await;
             let again = std::mem::take(&mut repaired.undecided);
             repaired.extend(repairer.repair(&again).await);
         }
@@ -288,7 +288,7 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
             scrubber.state().begin_now = true;
             return Err(error);
         }
-        let asked = {
+        let is_awaited = {
             let mut state = scrubber.state();
             // A new scrub was requested meanwhile. The old scrub must not finish, or the operator would get the old
             // scrub's result.
@@ -311,7 +311,7 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
                     let _ = operator.send(state.message());
                 }
             }
-            state.is_asked()
+            state.has_waiting_command()
         };
         if is_last {
             let Scrub {
@@ -328,20 +328,20 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
             saved_ms = boottime_ms();
             save(repairer).await;
         }
-        if !asked {
+        if !is_awaited {
             let took_ms = boottime_ms().saturating_sub(since);
-            let _ = tokio::time::timeout(rest(bytes, keys, rate, took_ms), scrubber.now.notified()).await;
+            let _ = tokio::time::timeout(rate_limit_pause(bytes, keys, rate, took_ms), scrubber.wake.notified()).await;
         }
     }
 }
 
 /// Returns the pause that keeps the average rate at `bytes_per_s`, after reading `bytes` and `keys` took `took_ms`.
-fn rest(bytes: u64, keys: u64, bytes_per_s: u64, took_ms: u64) -> Duration {
+fn rate_limit_pause(bytes: u64, keys: u64, bytes_per_s: u64, took_ms: u64) -> Duration {
     let due_ms = (bytes + keys * KEY_COST) * 1000 / bytes_per_s;
     Duration::from_millis(due_ms.saturating_sub(took_ms))
 }
 
-pub(super) fn bytes_of(digits: &str) -> Option<Bytes> {
+pub(super) fn decode_hex(digits: &str) -> Option<Bytes> {
     let pairs = digits.as_bytes().chunks(2);
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
     pairs.map(byte).collect::<Option<Vec<u8>>>().map(Bytes::from)
@@ -352,14 +352,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_reads_at_its_pace_whatever_the_disk_could_give() {
+    fn the_pause_keeps_the_rate_however_fast_the_disk_is() {
         let rate = 20 << 20;
         for took_ms in [0, 30, 100] {
-            assert_eq!(rest(2 << 20, 0, rate, took_ms), Duration::from_millis(100 - took_ms));
+            assert_eq!(
+                rate_limit_pause(2 << 20, 0, rate, took_ms),
+                Duration::from_millis(100 - took_ms)
+            );
         }
-        assert_eq!(rest(2 << 20, 0, rate, 500), Duration::ZERO);
+        assert_eq!(rate_limit_pause(2 << 20, 0, rate, 500), Duration::ZERO);
         assert!(
-            rest(0, 100_000, rate, 0) > Duration::from_secs(1),
+            rate_limit_pause(0, 100_000, rate, 0) > Duration::from_secs(1),
             "names alone have a pace, too"
         );
     }

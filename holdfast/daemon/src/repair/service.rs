@@ -2,7 +2,7 @@
 //! out the leader's repair orders.
 
 use super::{Repairer, wire};
-use crate::peers::asking;
+use crate::peers::calling_peer_id;
 use crate::sync::blocking;
 use bytes::Bytes;
 use holdfast_proto::repair::repair_server::Repair;
@@ -34,7 +34,7 @@ impl RepairService {
 #[tonic::async_trait]
 impl Repair for RepairService {
     async fn block(&self, request: Request<BlockRequest>) -> Result<Response<BlockAnswer>, Status> {
-        asking(&self.0.local, &request, None)?;
+        calling_peer_id(&self.0.local, &request, None)?;
         let BlockRequest { ino, number, sum } = request.into_inner();
         let ((ino, number), sum) = (wire::block(ino, number)?, wire::sum(&sum)?);
         let found = self.read(move |store| repair::block(store, ino, number, sum)).await?;
@@ -45,7 +45,7 @@ impl Repair for RepairService {
     }
 
     async fn value(&self, request: Request<ValueRequest>) -> Result<Response<ValueAnswer>, Status> {
-        asking(&self.0.local, &request, None)?;
+        calling_peer_id(&self.0.local, &request, None)?;
         let ValueRequest { key, hash } = request.into_inner();
         let hash = wire::sum(&hash)?;
         let found = self.read(move |store| repair::value(store, &key, hash)).await?;
@@ -56,7 +56,7 @@ impl Repair for RepairService {
     }
 
     async fn examine(&self, request: Request<ExamineRequest>) -> Result<Response<ExamineAnswer>, Status> {
-        asking(&self.0.local, &request, None)?;
+        calling_peer_id(&self.0.local, &request, None)?;
         if !self.0.local.is_active() {
             return Err(Status::failed_precondition("it is not the active node"));
         }
@@ -71,7 +71,7 @@ impl Repair for RepairService {
 
     async fn mend(&self, request: Request<MendRequest>) -> Result<Response<MendAnswer>, Status> {
         let local = &self.0.local;
-        if local.view().leader != Some(asking(local, &request, None)?) {
+        if local.view().leader != Some(calling_peer_id(local, &request, None)?) {
             return Err(Status::permission_denied("only the leader may order a repair"));
         }
         let order = wire::decode(request.get_ref(), |name| local.id_of(name))?;

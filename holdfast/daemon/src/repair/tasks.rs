@@ -19,10 +19,10 @@ const READS_WAITING: usize = 256;
 
 pub(crate) async fn follow(repairer: Arc<Repairer>) {
     let unverified = watch_unverified(&*repairer, &repairer.local.handle.store().unverified);
-    tokio::join!(reads(&repairer), rounds(&repairer), unverified);
+    tokio::join!(repair_for_reads(&repairer), repair_in_rounds(&repairer), unverified);
 }
 
-async fn reads(repairer: &Arc<Repairer>) {
+async fn repair_for_reads(repairer: &Arc<Repairer>) {
     let mut reads = repairer.local.handle.mend_reads();
     let turns = Arc::new(Semaphore::new(READS_REPAIRED));
     let waiting = Arc::new(Semaphore::new(READS_WAITING));
@@ -51,7 +51,7 @@ async fn reads(repairer: &Arc<Repairer>) {
     }
 }
 
-async fn rounds(repairer: &Repairer) {
+async fn repair_in_rounds(repairer: &Repairer) {
     let local = &repairer.local;
     loop {
         repairer.pause(Damage::ROUND_MS).await;

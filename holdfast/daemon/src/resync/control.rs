@@ -53,11 +53,11 @@ impl ReceiverControl {
             resident_bytes: resident_bytes(),
             unix_ms: unix_ms(),
             settings: summary::settings(&self.config),
-            ..status_during_resync(id, self.live.now().members(), progress.message())
+            ..status_during_resync(id, self.live.current().members(), progress.message())
         }
     }
 
-    async fn as_a_peer_knows_it(&self) -> Option<ClusterStatus> {
+    async fn cluster_status_from_peer(&self) -> Option<ClusterStatus> {
         let request = |to| async { ControlClient::new(to).get_cluster_status(ClusterStatusRequest {}).await };
         let ask = |name: String| async move { self.peers.call(&name, PEER_WITHIN, request).await };
         let mut asked = FuturesUnordered::from_iter(self.peers.names().into_iter().map(ask));
@@ -70,8 +70,8 @@ impl ReceiverControl {
     }
 
     /// Returns the cluster's status for the case that no peer answers.
-    fn alone(&self) -> ClusterStatus {
-        let current = self.live.now();
+    fn cluster_status_without_peers(&self) -> ClusterStatus {
+        let current = self.live.current();
         let view = |(id, node): (u64, &Node)| PeerView {
             status: Some(NodeStatus {
                 name: node.name.clone(),
@@ -134,7 +134,10 @@ impl Control for ReceiverControl {
             return self.refuse();
         }
         let own = self.own();
-        let mut cluster = self.as_a_peer_knows_it().await.unwrap_or_else(|| self.alone());
+        let mut cluster = self
+            .cluster_status_from_peer()
+            .await
+            .unwrap_or_else(|| self.cluster_status_without_peers());
         cluster.asked.clone_from(&own.name);
         for view in &mut cluster.nodes {
             if view.status.as_ref().is_some_and(|status| status.name == own.name) {

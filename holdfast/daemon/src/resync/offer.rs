@@ -46,7 +46,7 @@ impl Offers {
         let nodes = (1..).zip(&self.local.config.cluster.nodes);
         let offers = nodes.filter(|(_, node)| {
             self.peers
-                .heard(&node.name)
+                .last_status(&node.name)
                 .is_some_and(|peer| is_offer(&peer, self.local.id()))
         });
         offers.map(|(id, _)| id).collect()
@@ -83,7 +83,7 @@ impl Offers {
         .await?;
         let offer = self
             .peers
-            .heard(&self.local.name_of(peer.0))
+            .last_status(&self.local.name_of(peer.0))
             .ok_or(ResyncError::NotActive)?;
         self.local.handle.as_source(|own| agrees(own, &offer, &begun))
     }

@@ -39,16 +39,16 @@ pub(crate) enum Outcome {
     Stopped,
 }
 
-/// Receives a resync until the store is complete or the operator stops the daemon. `sound` is true if the store's
+/// Receives a resync until the store is complete or the operator stops the daemon. `is_intact` is true if the store's
 /// checksums are certain to match its files.
 pub(crate) async fn receive(
     live: Arc<Live>,
     monitor: Arc<Monitor>,
     options: Options,
-    sound: bool,
+    is_intact: bool,
     stop: Stop,
 ) -> anyhow::Result<Outcome> {
-    let config = Arc::new(live.now().config.clone());
+    let config = Arc::new(live.current().config.clone());
     let progress = Arc::new(Shown::default());
     let peers = Arc::new(Client::new(live.clone()));
     let control = ReceiverControl {
@@ -80,13 +80,13 @@ pub(crate) async fn receive(
     tracing::info!("this node is being resynced");
     let mut work = {
         let (progress, runtime, stop) = (progress.clone(), Runtime::current(), stop.clone());
-        tokio::task::spawn_blocking(move || resync(&live, &peers, &options, sound, &progress, &stop, &runtime))
+        tokio::task::spawn_blocking(move || resync(&live, &peers, &options, is_intact, &progress, &stop, &runtime))
     };
     let mut tick = tokio::time::interval(Duration::from_secs(1));
     let outcome = loop {
         tokio::select! {
             done = &mut work => break done.context("the resync panicked")?,
-            () = stop.said() => break match tokio::time::timeout(STOP_WITHIN, &mut work).await {
+            () = stop.requested() => break match tokio::time::timeout(STOP_WITHIN, &mut work).await {
                 Ok(done) => done.context("the resync panicked")?,
                 Err(_) => Ok(Outcome::Stopped),
             },
@@ -120,19 +120,19 @@ fn resync(
     live: &Live,
     peers: &Client,
     options: &Options,
-    sound: bool,
+    is_intact: bool,
     shown: &Shown,
     stop: &Stop,
     runtime: &Runtime,
 ) -> anyhow::Result<Outcome> {
-    let mut told = |read, files| shown.update(|progress| progress.preparing = Some((read, files)));
-    let mut store = resync::Receiver::open(options, sound, &mut told)?;
+    let mut report_progress = |read, files| shown.update(|progress| progress.preparing = Some((read, files)));
+    let mut store = resync::Receiver::open(options, is_intact, &mut report_progress)?;
     shown.update(|progress| progress.preparing = None);
-    let own = NodeId(live.now().config.this as u64 + 1);
+    let own = NodeId(live.current().config.this as u64 + 1);
     let mut receiver = Receiver::new(own, store.disk.clone(), options.log_bytes);
     let (mut connection, mut event) = (Connection::default(), Event::Ready);
     let joint = loop {
-        let current = live.now();
+        let current = live.current();
         receiver.peers = current.member_ids();
         receiver.peers.retain(|node| *node != own);
         let action = receiver.step(&mut store.target, event);
@@ -147,7 +147,7 @@ fn resync(
         let answer = runtime.block_on(async {
             tokio::select! {
                 biased;
-                () = stop.said() => None,
+                () = stop.requested() => None,
                 answer = connection.perform(action, peers, &current.config, options.protocol) => Some(answer),
             }
         });

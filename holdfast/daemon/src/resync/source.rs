@@ -3,7 +3,7 @@
 
 use crate::background;
 use crate::local::LocalNode;
-use crate::peers::asking;
+use crate::peers::calling_peer_id;
 use crate::repair::Repairer;
 use crate::sync::blocking;
 use crate::sync::lock;
@@ -76,7 +76,7 @@ impl ResyncService {
 
     /// Finds the caller's session, and extends the time for which the log is retained for it.
     fn session<T>(&self, request: &Request<T>, number: u64) -> Result<Session, Status> {
-        let node = NodeId(asking(&self.local, request, None)?);
+        let node = NodeId(calling_peer_id(&self.local, request, None)?);
         let known = self.sessions().get(&node).filter(|known| known.0 == number).cloned();
         let (_, session) =
             known.ok_or_else(|| Status::aborted("it no longer knows this resync, which starts again"))?;
@@ -128,9 +128,9 @@ impl ResyncService {
     /// Repairs the blocks and returns true if all are intact. The repair runs in a task, because the calling thread may
     /// outlive the runtime, whose timers would then panic.
     fn repair(&self, runtime: &Runtime, blocks: Vec<BlockId>) -> bool {
-        let (repairer, (tell, told)) = (self.repairer.clone(), oneshot::channel());
-        runtime.spawn(async move { tell.send(repairer.repair_for_reader(&blocks).await) });
-        told.blocking_recv().unwrap_or(false)
+        let (repairer, (sender, result)) = (self.repairer.clone(), oneshot::channel());
+        runtime.spawn(async move { sender.send(repairer.repair_for_reader(&blocks).await) });
+        result.blocking_recv().unwrap_or(false)
     }
 }
 
@@ -141,7 +141,7 @@ impl Copy for ResyncService {
 
     async fn begin(&self, request: Request<BeginRequest>) -> Result<Response<Begun>, Status> {
         let local = &self.local;
-        let receiver = NodeId(asking(local, &request, Some(&request.get_ref().node))?);
+        let receiver = NodeId(calling_peer_id(local, &request, Some(&request.get_ref().node))?);
         let request = request.into_inner();
         let own = Speaker {
             node: &local.node().name,

@@ -8,7 +8,7 @@ use super::directories;
 use crate::integrity::Integrity;
 use crate::local::LocalNode;
 use crate::peers::Peers;
-use crate::peers::asking;
+use crate::peers::calling_peer_id;
 use crate::peers::within;
 use bytes::Bytes;
 use holdfast_proto::control::CheckRequest;
@@ -32,7 +32,7 @@ const PATIENCE_MS: u64 = 10_000;
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const COMMIT_WITHIN: Duration = Duration::from_secs(2);
 const RETRY_EVERY: Duration = Duration::from_millis(200);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_EVERY: Duration = Duration::from_millis(10);
 
 pub(crate) struct BarrierService(Arc<LocalNode>);
 
@@ -43,7 +43,7 @@ pub(crate) fn server(local: &Arc<LocalNode>) -> BarrierServer<BarrierService> {
 #[tonic::async_trait]
 impl Barrier for BarrierService {
     async fn place(&self, request: Request<PlaceRequest>) -> Result<Response<PlaceAnswer>, Status> {
-        asking(&self.0, &request, None)?;
+        calling_peer_id(&self.0, &request, None)?;
         let LogIndex(index) = insert_here(&self.0).await?;
         Ok(Response::new(PlaceAnswer { index }))
     }
@@ -80,7 +80,7 @@ async fn insert_on(peers: &Peers, active: &str) -> Result<LogIndex, Status> {
         answer => return Ok(LogIndex(answer?.into_inner().index)),
     }
     // An older release lacks the `Barrier` service, but it appends the same entry for a quick check.
-    if !peers.fresh(active).await.is_some_and(|status| status.writable) {
+    if !peers.fresh_status(active).await.is_some_and(|status| status.writable) {
         return Err(no_lease());
     }
     let quick = CheckRequest {
@@ -178,6 +178,6 @@ pub(super) async fn take(
             )));
         }
         waiting.send_replace(format!("this node is not up to date yet: {why}"));
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_EVERY).await;
     }
 }

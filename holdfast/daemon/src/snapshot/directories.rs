@@ -31,7 +31,8 @@ fn mount_points(socket: &Path) -> PathBuf {
 /// Returns the mode for the directory of the mount points. If a directory above the live mount keeps other users out,
 /// the snapshots must keep them out too.
 fn mode_of_mount_points(config: &Config) -> u32 {
-    let is_open = |path: &Path| fs::metadata(path).is_ok_and(|it| it.permissions().mode() & SEARCH_BY_OTHERS != 0);
+    let is_open =
+        |path: &Path| fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & SEARCH_BY_OTHERS != 0);
     let parent = config.mount.path.parent().and_then(|parent| parent.canonicalize().ok());
     match parent.is_some_and(|parent| parent.ancestors().all(is_open)) {
         true => 0o755,
@@ -105,7 +106,9 @@ pub(crate) async fn remove_leftovers(local: &Arc<LocalNode>) {
         let data = entries(config.store.path.join(PRESERVED));
         if !data.is_empty() {
             // There may be a million files, and the start of the node must not wait for their removal.
-            let _ = background::spawn("hf-snapshots", move || data.iter().for_each(|it| remove_preserved(it)));
+            let _ = background::spawn("hf-snapshots", move || {
+                data.iter().for_each(|path| remove_preserved(path));
+            });
         }
     };
     let _ = tokio::task::spawn_blocking(remove).await;

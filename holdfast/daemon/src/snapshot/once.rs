@@ -68,12 +68,17 @@ pub(super) async fn pause_between_claims() {
 /// register. It only shows the snapshot's name in its status, and looks for that name in this node's status.
 async fn name_reserved_on(peers: &Peers, name: &str) -> Option<String> {
     peers.refresh().await;
-    let has_it = |status: NodeStatus| status.snapshots.iter().any(|it| it.name == name && it.temporary);
+    let has_it = |status: NodeStatus| {
+        status
+            .snapshots
+            .iter()
+            .any(|snapshot| snapshot.name == name && snapshot.temporary)
+    };
     peers
         .client
         .names()
         .into_iter()
-        .find(|peer| peers.heard(peer).is_some_and(has_it))
+        .find(|peer| peers.last_status(peer).is_some_and(has_it))
 }
 
 /// Waits until this node may run the job, or another node has completed it. `waiting` receives a description of what

@@ -87,7 +87,7 @@ impl Owner {
     }
 
     /// Runs `work` and sends the caller progress messages meanwhile. The work is cancelled if the caller disconnects.
-    async fn attend<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    async fn with_progress_messages<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let inform = async {
             loop {
                 tokio::time::sleep(SIGN_OF_LIFE_EVERY).await;
@@ -112,7 +112,7 @@ impl Owner {
         }
         let turn = once::wait_for_turn(context, request, &self.waiting);
         // The name is released before the turn, so that the next job on this node can have it.
-        let (turn, reservation) = match self.attend(turn).await? {
+        let (turn, reservation) = match self.with_progress_messages(turn).await? {
             Turn::Mine(reservation, turn) => (turn, reservation),
             Turn::DoneBy(node) => {
                 self.send(Event::DoneBy(node));
@@ -155,7 +155,7 @@ impl Owner {
 
     async fn create(&self, entry: &Entry) -> Result<View, Status> {
         let snapshot = tokio::select! {
-            taken = self.attend(barrier::take(&self.context, entry.id, &self.waiting)) => taken?,
+            taken = self.with_progress_messages(barrier::take(&self.context, entry.id, &self.waiting)) => taken?,
             stop = entry.stopped() => {
                 return Err(Status::aborted(format!("the snapshot was not created, because {}", describe(&stop))));
             }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 /// How often the snapshot checks that it is still mounted. Reading the mount table is slow on a machine with many
 /// containers.
 const REACH_EVERY_MS: u64 = 1000;
@@ -129,7 +129,7 @@ impl View {
             }
             let held_bytes = self.snapshot.held_bytes();
             entry.state.send_modify(|state| state.held_bytes = held_bytes);
-            let held_by_all = snapshots.list().iter().map(|it| it.held_bytes).sum();
+            let held_by_all = snapshots.list().iter().map(|snapshot| snapshot.held_bytes).sum();
             if is_harmful(
                 local,
                 delay.observe(now_ms, local.handle.store().applied(), held_by_all),
@@ -140,7 +140,7 @@ impl View {
             if let Some(why) = self.ended() {
                 return why;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
     }
 

@@ -25,7 +25,7 @@ use crate::peers::{Peers, within};
 
 /// The rate limit is a quarter of a gigabit link, which leaves the rest to replication and calls.
 const BYTES_PER_SECOND: f64 = 30e6;
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 /// vip-agent reports a newly loaded image within this time.
 const REPORTED_WITHIN: Duration = Duration::from_secs(20);
 const RETRY_FIRST: Duration = Duration::from_secs(5);
@@ -69,7 +69,7 @@ pub(super) fn save(image: RecordedImage, sending: Arc<Semaphore>) -> Chunks {
 }
 
 /// Returns one chunk with the digest by which this node has pulled the image.
-pub(super) async fn tell_digest(image: &RecordedImage) -> Chunks {
+pub(super) async fn send_digest(image: &RecordedImage) -> Chunks {
     let inspect = ["image", "inspect", "--format={{json .RepoDigests}}", "--", &image.id];
     let references: Vec<String> = ask_docker(&image.docker_socket, &inspect).await.unwrap_or_default();
     let mut references = references.iter().filter_map(|reference| reference.split_once('@'));
@@ -110,10 +110,10 @@ pub(crate) async fn fetch_images(peers: Arc<Peers>, agent: Arc<AgentLink>) {
         }
         // Only the agent can tell a copy's id, and it first creates the containers.
         let reported = Vec::from_iter(agent.state().report.iter().flat_map(|report| report.images.clone()));
-        for image in reported.iter().filter(|it| !it.id.is_empty()) {
+        for image in reported.iter().filter(|image| !image.id.is_empty()) {
             if unmarked
-                .extract_if(.., |it| {
-                    it.content == image.content && it.docker_socket == image.docker_socket
+                .extract_if(.., |copy| {
+                    copy.content == image.content && copy.docker_socket == image.docker_socket
                 })
                 .count()
                 > 0
@@ -166,21 +166,21 @@ impl CheckedCopies {
 }
 
 async fn until(holds: impl Fn() -> bool) {
-    sleep(LOOK_EVERY).await;
+    sleep(POLL_EVERY).await;
     while !holds() {
-        next_turn(LOOK_EVERY).await;
+        next_turn(POLL_EVERY).await;
     }
 }
 
 /// Copies an image from a peer. If no peer is known to have the image, this does nothing, because the status reports
 /// that case separately.
 async fn fetch(peers: &Peers, agent: &AgentLink, image: &RecordedImage, loaded: &mut Vec<RecordedImage>) -> Result<()> {
-    let is_lacking = || lacking(agent).iter().any(|it| it.content == image.content);
+    let is_lacking = || lacking(agent).iter().any(|other| other.content == image.content);
     let mut sources = Vec::new();
     for name in peers.client.names() {
-        let has_it = |it: &RecordedImage| it.content == image.content && !it.id.is_empty();
-        let status = peers.fresh(&name).await;
-        sources.extend(status.filter(|status| status.agent.iter().flat_map(|it| &it.images).any(has_it)));
+        let has_it = |theirs: &RecordedImage| theirs.content == image.content && !theirs.id.is_empty();
+        let status = peers.fresh_status(&name).await;
+        sources.extend(status.filter(|status| status.agent.iter().flat_map(|report| &report.images).any(has_it)));
     }
     // `docker save` keeps the source's disks busy, so the active node is the last choice.
     sources.sort_by_key(|status| status.role() == Role::Active);

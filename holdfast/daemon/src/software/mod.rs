@@ -67,8 +67,9 @@ impl Software for SoftwareService {
         refuse_peer(&request)?;
         let versions = self.own_report().into_iter().flat_map(|report| report.versions);
         let why = "a backup from before its last upgrade was restored";
-        let superseded = versions.filter(|it| it.until_unix_ms > request.get_ref().backup_unix_ms);
-        let records = HashMap::from_iter(superseded.map(|it| (Record::Upgrade(&it.unit).to_string(), why.to_owned())));
+        let superseded = versions.filter(|version| version.until_unix_ms > request.get_ref().backup_unix_ms);
+        let records =
+            HashMap::from_iter(superseded.map(|version| (Record::Upgrade(&version.unit).to_string(), why.to_owned())));
         if records.is_empty() {
             return Ok(Response::new(Done {}));
         }
@@ -85,7 +86,7 @@ impl Software for SoftwareService {
             only_digest,
         } = request.into_inner();
         let image = match name.is_empty() {
-            true => images.find(|it| it.content == content && !it.id.is_empty()),
+            true => images.find(|image| image.content == content && !image.id.is_empty()),
             false => Some(RecordedImage {
                 id: name,
                 docker_socket,
@@ -94,7 +95,7 @@ impl Software for SoftwareService {
         };
         let image = image.ok_or_else(|| Status::not_found("it no longer has the image"))?;
         if only_digest {
-            return Ok(Response::new(images::tell_digest(&image).await));
+            return Ok(Response::new(images::send_digest(&image).await));
         }
         Ok(Response::new(images::save(image, self.sending.clone())))
     }
@@ -119,7 +120,7 @@ impl SoftwareService {
 
     async fn reports(&self) -> Vec<AgentReport> {
         let names = self.peers.client.names();
-        let peers = futures::future::join_all(names.iter().map(|name| self.peers.fresh(name))).await;
+        let peers = futures::future::join_all(names.iter().map(|name| self.peers.fresh_status(name))).await;
         self.own_report()
             .into_iter()
             .chain(peers.into_iter().filter_map(|status| status?.agent))
@@ -156,10 +157,13 @@ fn choose<'a>(
     let all = reports
         .iter()
         .flat_map(|report| report.versions.iter().map(move |version| (report, version)));
-    let full_name = |it: &DataVersion| format!("{}/{}", it.unit, it.name);
-    let named = Vec::from_iter(all.clone().filter(|(_, it)| it.name == *name || full_name(it) == *name));
+    let full_name = |version: &DataVersion| format!("{}/{}", version.unit, version.name);
+    let named = Vec::from_iter(
+        all.clone()
+            .filter(|(_, version)| version.name == *name || full_name(version) == *name),
+    );
     let Some((report, version)) = named.first() else {
-        let known = std::collections::BTreeSet::from_iter(all.map(|(_, it)| it.name.as_str()));
+        let known = std::collections::BTreeSet::from_iter(all.map(|(_, version)| version.name.as_str()));
         return Err(match known.is_empty() {
             true => "no node has another version that can be accepted; see `holdfast status`".to_owned(),
             false => format!(

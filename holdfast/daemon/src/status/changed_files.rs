@@ -11,7 +11,7 @@ use crate::sync::lock;
 const FILES_NAMED: usize = 8;
 const FILES_LOGGED: usize = 50;
 /// The maximum number of directory entries that are read to find names.
-const LOOKED_AT: usize = 5_000_000;
+const ENTRIES_READ_MAX: usize = 5_000_000;
 
 const IN_THE_LOG: &str = " (`journalctl -u holdfast` names each)";
 
@@ -40,18 +40,18 @@ impl ChangedFiles {
         if self.handle.store().applied() < self.handle.last_before() {
             return self.find_last_changed();
         }
-        let look = || {
-            self.to_log(
+        let find_names = || {
+            self.queue_for_log(
                 "writes to these files just before the crash may be missing",
                 self.handle.last_changed(),
             );
             self.find_last_changed()
         };
-        self.before_crash.get_or_init(look).clone()
+        self.before_crash.get_or_init(find_names).clone()
     }
 
     /// Queues the files for `log_files` if there are more than the status can name.
-    fn to_log(&self, what: &'static str, files: &[Ino]) {
+    fn queue_for_log(&self, what: &'static str, files: &[Ino]) {
         if files.len() > FILES_NAMED {
             let mut unlogged = lock(&self.unlogged);
             unlogged.push((what, files.to_vec()));
@@ -62,9 +62,9 @@ impl ChangedFiles {
     pub(crate) fn log_files(&self) {
         let unlogged = std::mem::take(&mut *lock(&self.unlogged));
         for (what, files) in unlogged {
-            let (names, unfound) = crate::paths::of_files(self.handle.store(), &files, LOOKED_AT);
-            for some in names.chunks(FILES_LOGGED) {
-                tracing::warn!(files = %some.join(", "), "{what}");
+            let (names, unfound) = crate::paths::of_files(self.handle.store(), &files, ENTRIES_READ_MAX);
+            for chunk in names.chunks(FILES_LOGGED) {
+                tracing::warn!(files = %chunk.join(", "), "{what}");
             }
             if unfound > 0 {
                 tracing::warn!(files = unfound, "{what}; their names were not found");
@@ -84,26 +84,26 @@ impl ChangedFiles {
             return names.clone();
         }
         let changed = &dropped.changed;
-        let made = changed.named.values();
-        let made: Vec<String> = made.map(crate::escape::quoted).collect();
+        let created = changed.named.values();
+        let created: Vec<String> = created.map(crate::escape::quoted).collect();
         let files = changed.files.iter().copied();
-        let before: Vec<Ino> = files.filter(|ino| !changed.named.contains_key(ino)).collect();
-        self.to_log("changes to these files were discarded", &before);
-        for some in made.chunks(FILES_LOGGED).filter(|_| made.len() > FILES_NAMED) {
+        let existing: Vec<Ino> = files.filter(|ino| !changed.named.contains_key(ino)).collect();
+        self.queue_for_log("changes to these files were discarded", &existing);
+        for chunk in created.chunks(FILES_LOGGED).filter(|_| created.len() > FILES_NAMED) {
             tracing::warn!(
-                names = %some.join(", "),
+                names = %chunk.join(", "),
                 "the creation of files with these names was discarded"
             );
         }
-        let few = made[..made.len().min(FILES_NAMED)].join(", ");
-        let given = match made.len().saturating_sub(FILES_NAMED) {
-            0 => format!("new names: {few}"),
-            more => format!("new names: {few}, and {more} more{IN_THE_LOG}"),
+        let first_names = created[..created.len().min(FILES_NAMED)].join(", ");
+        let created_names = match created.len().saturating_sub(FILES_NAMED) {
+            0 => format!("new names: {first_names}"),
+            more => format!("new names: {first_names}, and {more} more{IN_THE_LOG}"),
         };
-        let names = match (before.is_empty(), made.is_empty()) {
-            (_, true) => self.names(&before),
-            (true, false) => given,
-            (false, false) => format!("{}; {given}", self.names(&before)),
+        let names = match (existing.is_empty(), created.is_empty()) {
+            (_, true) => self.names(&existing),
+            (true, false) => created_names,
+            (false, false) => format!("{}; {created_names}", self.names(&existing)),
         };
         *known = Some((dropped.clone(), names.clone()));
         names

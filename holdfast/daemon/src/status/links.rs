@@ -10,17 +10,22 @@ use crate::sync::lock;
 const HEARD_MS: u64 = 3_000;
 
 pub(crate) fn of(sources: &Sources, view: &View, now_ms: u64) -> Vec<Link> {
-    let current = sources.local.live.now();
+    let current = sources.local.live.current();
     let (remote, is_leader) = (&sources.local.live.remote, view.leader == Some(sources.local.id().0));
     let state = sources.peers.state();
     let peers = (1..).zip(&current.config.cluster.nodes);
     let peers = peers.filter(|(_, peer)| !peer.removed && peer.name != sources.local.node().name);
     let link = |(id, peer): (u64, &holdfast_config::Node)| {
         let stream = view.peers.get(&id);
-        let (error, since_ms) = stream.and_then(|it| it.down.clone()).unwrap_or((String::new(), now_ms));
+        let (error, since_ms) = stream
+            .and_then(|stream| stream.down.clone())
+            .unwrap_or((String::new(), now_ms));
         let answered_ms = state.peers.get(&peer.name).map(|heard| heard.at_ms);
-        let heard_ms = stream.map(|it| it.heard_ms).filter(|at| *at > 0).max(answered_ms);
-        let stall = stream.and_then(|it| it.stall);
+        let heard_ms = stream
+            .map(|stream| stream.heard_ms)
+            .filter(|at| *at > 0)
+            .max(answered_ms);
+        let stall = stream.and_then(|stream| stream.stall);
         // A peer that has never reported its log has the index 0.
         let known = stream.filter(|stream| is_leader && stream.last_index > 0 && !stream.other_history);
         let last_index = known.map(|stream| stream.last_index);

@@ -151,7 +151,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         marks_orders: true,
         config_file: sources.local.config.file.to_string_lossy().into_owned(),
         file_system_created_ns: sources.backup.file_system_created_ns.load(Ordering::Relaxed),
-        priority: Some(sources.local.live.now().config.priority()),
+        priority: Some(sources.local.live.current().config.priority()),
         restart: Some(crate::host::restart_state()),
         io_engine: io_uring_refusal().map_or("io_uring", |_| "plain").into(),
         io_uring_refusal: io_uring_refusal().unwrap_or_default().into(),
@@ -203,12 +203,12 @@ pub(crate) async fn log_notices(sources: Arc<Sources>) {
     loop {
         next_turn(Duration::from_secs(1)).await;
         let sources = sources.clone();
-        let look = move || {
+        let read_notices = move || {
             let status = node(&sources);
             sources.changed_files.log_files();
             status.notices
         };
-        if let Ok(notices) = blocking(look).await {
+        if let Ok(notices) = blocking(read_notices).await {
             logged.log(boottime_ms(), notices);
         }
     }
@@ -236,7 +236,7 @@ fn gather(sources: &Sources) -> ClusterStatus {
     let now = unix_ms();
     let state = sources.peers.state();
     let mut nodes = Vec::new();
-    let current = sources.local.live.now();
+    let current = sources.local.live.current();
     for (id, peer) in (1..).zip(&current.config.cluster.nodes) {
         let view = if peer.name == own.name {
             PeerView {

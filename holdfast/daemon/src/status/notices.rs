@@ -54,13 +54,13 @@ impl Notices<'_> {
     }
 
     /// Converts a moment of CLOCK_BOOTTIME to wall time.
-    fn wall(&self, moment_ms: u64) -> u64 {
+    fn to_unix_ms(&self, moment_ms: u64) -> u64 {
         unix_ms().saturating_sub(self.now_ms.saturating_sub(moment_ms))
     }
 
     /// Returns the wall time of a past event, or `None` if the event is too old to report or has been cleared.
     fn recent(&self, at_ms: u64) -> Option<u64> {
-        let at = self.wall(at_ms);
+        let at = self.to_unix_ms(at_ms);
         (self.now_ms < at_ms + KEPT_MS && !self.sources.register.is_cleared(at)).then_some(at)
     }
 
@@ -161,9 +161,9 @@ impl Notices<'_> {
             if let Some((why, since_ms)) = peer
                 .down
                 .as_ref()
-                .filter(|_| !sources.local.live.now().is_removed(&name))
+                .filter(|_| !sources.local.live.current().is_removed(&name))
             {
-                let (what, since) = (format!("no replication to {name}: {why}"), self.wall(*since_ms));
+                let (what, since) = (format!("no replication to {name}: {why}"), self.to_unix_ms(*since_ms));
                 let notice = self.raise(Kind::ReplicationLinkDown, what);
                 // This node cannot tell whether the link or the peer is down, so the notice is not marked as serious.
                 // `holdfast_status` decides that from the state of all nodes.

@@ -22,7 +22,7 @@ impl Notices<'_> {
         self.profile();
         self.log_size();
         self.peer_settings();
-        let current = self.sources.local.live.now();
+        let current = self.sources.local.live.current();
         if let Some(what) = current.certificate_end.as_ref().and_then(|end| expiry(end, unix_ms())) {
             self.raise(Kind::CertificateExpiring, what);
         }
@@ -40,12 +40,12 @@ impl Notices<'_> {
                 format!("it cannot install the configuration of `holdfast config apply`: {why}"),
             );
         }
-        if let Some((why, since)) = live.deaf() {
+        if let Some((why, since)) = live.adoption_fault() {
             let what = format!("it cannot adopt the newer node addresses of its peers: {why}");
             self.raise(Kind::MembershipNotAdopted, what).since_unix_ms = since;
         }
-        let current = live.now();
-        if let Some(wanted) = current.to_move_to() {
+        let current = live.current();
+        if let Some(wanted) = current.pending_move() {
             let (address, still) = (wanted.address, current.own().address);
             let ports = format!("ports {} and {}", wanted.replication_port, wanted.control_port);
             let what = format!("it is configured to be at {address}, {ports}, but is still at {still}");
@@ -56,7 +56,7 @@ impl Notices<'_> {
     /// Reports edits of the file that are not in effect yet. Addresses, certificates, `[web]` and `[alerts]` are not
     /// compared here, because they are reloaded automatically.
     fn pending_edits(&mut self) {
-        let current = self.sources.local.live.now();
+        let current = self.sources.local.live.current();
         let (running, file) = (
             &*self.sources.local.running(),
             current.edited.as_ref().unwrap_or(&current.config),
@@ -98,7 +98,13 @@ impl Notices<'_> {
     /// All nodes have the same record, so only the active one mentions it.
     fn profile(&mut self) {
         let local = &self.sources.local;
-        if let Some(name) = local.live.now().changed_profile.as_ref().filter(|_| local.is_active()) {
+        if let Some(name) = local
+            .live
+            .current()
+            .changed_profile
+            .as_ref()
+            .filter(|_| local.is_active())
+        {
             let what = format!("the profile {name} has changed");
             self.raise(Kind::ProfileChanged, what);
         }
@@ -130,11 +136,11 @@ impl Notices<'_> {
 
     fn peer_settings(&mut self) {
         let sources = self.sources;
-        let current = sources.local.live.now();
+        let current = sources.local.live.current();
         let (own, members, settings) = (&sources.local.node().name, current.members(), sources.agent.settings());
         let state = sources.peers.state();
         let answers = |(peer, _): &(&String, _)| !current.is_removed(peer) && !state.silent.contains_key(*peer);
-        if let Some(what) = clocks::apart(state.peers.iter().filter(answers)) {
+        if let Some(what) = clocks::describe_skew(state.peers.iter().filter(answers)) {
             self.raise(Kind::ClockSkew, what);
         }
         for (peer, heard) in state.peers.iter().filter(answers) {

@@ -13,7 +13,7 @@ impl Notices<'_> {
         let (local, peers) = (&self.sources.local, &self.sources.peers);
         let name = |id: NodeId| local.name_of(id.0);
         let (own, has_leader) = (name(local.id()), self.view.leader.is_some());
-        let answers = |peer| peers.heard(&name(peer)).is_some();
+        let answers = |peer| peers.last_status(&name(peer)).is_some();
         if let Some(peer) = local.handle.lineage().replaced_according_to(self.now_ms) {
             let what = format!("{peer} refuses this machine, because {own} was replaced or removed");
             self.raise(Kind::NodeReplaced, what);

@@ -54,8 +54,8 @@ fn awaited_catch_up(view: &View) -> Option<u64> {
         .iter()
         .filter(|(_, peer)| peer.up && !peer.strange && peer.stall.is_none() && peer.last_index < view.committed);
     let nearest = catching_up.max_by_key(|(_, peer)| peer.last_index);
-    let is_own_disk_sound = view.disk.is_none();
-    nearest.filter(|_| is_own_disk_sound).map(|(id, _)| *id)
+    let is_own_disk_healthy = view.disk.is_none();
+    nearest.filter(|_| is_own_disk_healthy).map(|(id, _)| *id)
 }
 
 /// Says whether the catch-up of a standby with this status finishes within `hold_left_ms`.
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn the_catch_up_is_compared_with_the_hold() {
-        let said = |lag_left_ms| {
+        let message = |lag_left_ms| {
             let theirs = NodeStatus {
                 lag_bytes: 30 << 20,
                 lag_left_ms,
@@ -112,10 +112,10 @@ mod tests {
             catch_up("n3", Some(&theirs), 60_000, "noon")
         };
         assert!(
-            said(50_000)
+            message(50_000)
                 .ends_with("lacks 30.0 MiB and needs about 50 s, so it will finish before the hold ends at noon")
         );
-        assert!(said(70_000).contains("will NOT finish"));
-        assert!(said(0).contains("not known yet"));
+        assert!(message(70_000).contains("will NOT finish"));
+        assert!(message(0).contains("not known yet"));
     }
 }

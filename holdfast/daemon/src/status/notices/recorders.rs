@@ -26,7 +26,7 @@ impl Notices<'_> {
             return;
         };
         let what = format!("a thread that records calls waits for the mount {percent} % of its time");
-        if local.live.now().config.recordings.write_behind {
+        if local.live.current().config.recordings.write_behind {
             let advice = "`write_behind` is on already. Check this node's load and the links to the standbys.";
             self.advise(Kind::RecorderWaiting, what, advice);
         } else {

@@ -122,7 +122,7 @@ impl Notices<'_> {
             .local
             .handle
             .dropped()
-            .filter(|it| !sources.register.is_cleared(it.at_unix_ms))
+            .filter(|dropped| !sources.register.is_cleared(dropped.at_unix_ms))
         {
             let count = words::count(dropped.changed.entries, "change");
             let what = if dropped.for_a_copy {
@@ -184,7 +184,7 @@ impl Notices<'_> {
         }
         drop(damage);
         if let Some(divergence) = sources.integrity.divergence() {
-            let what = match &divergence.odd_one_out {
+            let what = match &divergence.divergent_node {
                 Some(node) => format!("the replica of {node} differs from the other two"),
                 None => "the replicas differ".to_owned(),
             };
@@ -235,7 +235,7 @@ impl Notices<'_> {
         let (sources, view) = (self.sources, self.view);
         for (id, peer) in &view.peers {
             let name = sources.local.name_of(*id);
-            if let Some((entries, at_ms)) = peer.forgot.filter(|_| !sources.local.live.now().is_removed(&name))
+            if let Some((entries, at_ms)) = peer.forgot.filter(|_| !sources.local.live.current().is_removed(&name))
                 && let Some(at) = self.recent(at_ms)
             {
                 let changes = words::count(entries, "change");

@@ -9,7 +9,12 @@ use std::sync::atomic::Ordering;
 impl Notices<'_> {
     pub(super) fn snapshots(&mut self) {
         let sources = self.sources;
-        for ended in sources.snapshots.list().into_iter().filter(|it| !it.ended.is_empty()) {
+        for ended in sources
+            .snapshots
+            .list()
+            .into_iter()
+            .filter(|snapshot| !snapshot.ended.is_empty())
+        {
             let (name, why) = (ended.name, ended.ended);
             let what = format!("the snapshot {name} can no longer be read, because {why}");
             let advice = format!("The live file system is not affected. Run `holdfast snapshot delete {name}` there.");
