@@ -383,8 +383,8 @@ impl Rules<'_> {
         findings.contains(Finding::Updating) && findings.except(Rule::OfUpdate).grade() <= self.lasting_grade(holder)
     }
 
-    /// Applies rule 4. Returns the earliest move that would cure one of the holder's findings for which `may_move_role` is
-    /// true. Among equally early moves, the one to the best candidate is returned.
+    /// Applies rule 4. Returns the earliest move that would cure one of the holder's findings for which `may_move_role`
+    /// is true. Among equally early moves, the one to the best candidate is returned.
     fn move_for_fault(&self, holder: Node, may_move_role: impl Fn(Finding) -> bool) -> Option<Outcome> {
         let mut moves = Vec::new();
         for to in self.candidates() {

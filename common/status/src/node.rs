@@ -219,7 +219,8 @@ pub(super) fn merge_shared_causes(cluster: &Cluster<'_>, problems: &mut Vec<Prob
     {
         problems.retain(|problem| problem.id != Kind::DiskFull || problem.is_on(active));
     }
-    // All nodes that were elected after one crash report it. A second report adds something only if it names other files.
+    // All nodes that were elected after one crash report it. A second report adds something only if it names other
+    // files.
     let mut seen_advice = std::collections::HashSet::new();
     problems.retain(|problem| problem.id != Kind::UnsyncedWritesLost || seen_advice.insert(problem.advice.clone()));
 }

@@ -34,8 +34,8 @@ pub struct Progress {
     pub is_committed: bool,
     /// True while the procedure keeps the PBX down.
     pub is_down: bool,
-    /// When the PBX was told to stop, or else when the daemon first saw `is_down`. The daemon keeps it until the PBX has
-    /// started.
+    /// When the PBX was told to stop, or else when the daemon first saw `is_down`. The daemon keeps it until the PBX
+    /// has started.
     pub down_since_unix_ms: u64,
     /// True if the current step interrupts calls.
     pub interrupts: bool,

@@ -81,8 +81,8 @@ fn mark_not_ready(node: &mut NodeStatus, finding: Finding, why: String) {
     node.cannot_because.push(why);
 }
 
-/// Returns why changes from the leader do not arrive at this standby, if they do not. `leader_link` is the leader's report
-/// about its link to the standby.
+/// Returns why changes from the leader do not arrive at this standby, if they do not. `leader_link` is the leader's
+/// report about its link to the standby.
 fn why_nothing_arrives(node: &NodeStatus, leader: &str, leader_link: Option<&Link>) -> Option<String> {
     let failing_port = |link: &Link| {
         link.replication

@@ -36,7 +36,8 @@ const MARKER_WITHIN: Duration = Duration::from_secs(30);
 /// How long the new active node may take to mount and to add the VIP. The units' start timeouts are added to this.
 const SERVING_WITHIN: Duration = Duration::from_secs(30);
 
-/// After that, a drilled node that is not ready is reported like any other.
+/// How long the isolated node may take to become a ready standby. After that, status reports it like any other node
+/// that is not ready.
 const REJOINS_WITHIN_MS: u64 = 30_000;
 
 type Events = mpsc::Sender<Result<DrillEvent, Status>>;
@@ -267,7 +268,8 @@ impl Run {
             self.result.failover = Some(Failover { units_ms, ..failover });
             match missing_phase {
                 None => {
-                    // The VIP goes with the lease. The phases count from the last message of this node.
+                    // Phones get no answer from the end of this node's lease, when it loses the VIP. The times of the
+                    // failover's phases count from this node's last message, so the rest of the lease is subtracted.
                     let silence_ms = units_ms.max(vip_ms).saturating_sub(lease_left_ms);
                     self.result.silence_ms = (expects_pbx && config.vip.is_some()).then_some(silence_ms);
                     return Ok(());

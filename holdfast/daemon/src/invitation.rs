@@ -40,7 +40,7 @@ pub(crate) enum Refusal {
     Used,
 }
 
-/// It holds a private key, so it cannot be printed.
+/// The credentials for one new machine. The type has no `Debug`, because it holds a private key.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
     /// The fingerprint of the token's key.

@@ -116,13 +116,13 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     }
     mounts::check_can_mount(&config.mount.path)?;
     mounts::detach_dead_binds();
-    // `pending_resync` is `Some` if a resync must run next. Its value is true if the store's checksums are certain to match its
-    // files.
+    // `pending_resync` is `Some` if a resync must run next. Its value is true if the store's checksums are certain to
+    // match its files.
     let mut pending_resync = Receiver::is_needed(&options(&config, protocol))?.then_some(false);
     let live = Arc::new(Live::new(config)?);
     let monitor = holdfast_monitoring::start(&live.current().config)?;
-    // `watchdog_feeder` feeds systemd's watchdog between serving and a resync. It is not needed before a resync with which the
-    // daemon starts, because systemd is then still waiting for the start.
+    // `watchdog_feeder` feeds systemd's watchdog between serving and a resync. It is not needed before a resync with
+    // which the daemon starts, because systemd is then still waiting for the start.
     let mut watchdog_feeder = None;
     let mut dropped = None;
     // The signal listener starts when the daemon first serves or resyncs. Until then, a signal ends the process at

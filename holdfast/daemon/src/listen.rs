@@ -31,8 +31,8 @@ const HANDSHAKES_MAX: usize = 32;
 const UNKNOWN_HANDSHAKES_MAX: usize = 4;
 /// The timeout of a TLS handshake.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(2);
-/// The interval of keepalive pings. A peer that does not answer within `KEEPALIVE_WITHIN` is disconnected. A machine that
-/// loses power does not close its connections, so a stream to it would otherwise wait for a quarter of an hour.
+/// The interval of keepalive pings. A peer that does not answer within `KEEPALIVE_WITHIN` is disconnected. A machine
+/// that loses power does not close its connections, so a stream to it would otherwise wait for a quarter of an hour.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
 const KEEPALIVE_WITHIN: Duration = Duration::from_secs(15);
 

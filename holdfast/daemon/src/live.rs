@@ -1,7 +1,8 @@
 //! The parts of the configuration that the daemon reloads while it runs: the nodes' addresses and priorities, the
-//! certificates, and the settings for recordings. The rest of `Current::config` keeps the values from the daemon's
-//! start, except for the classes, which `holdfast config apply` changes, and that a daemon without a VIP and units can adopt
-//! them once.
+//! certificates, and the settings for recordings.
+//!
+//! The rest of `Current::config` keeps the values from the daemon's start, with two exceptions. `holdfast config apply`
+//! changes the classes, and a daemon that has started without a VIP and units can adopt them once.
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
@@ -53,7 +54,7 @@ pub(crate) struct Live {
 #[derive(Default)]
 pub(crate) struct RemoteLink {
     pub(crate) limit: watch::Sender<Option<holdfast_replicator::internal::RateLimit>>,
-    /// The id of the standby for which all writes wait, because the other does not carry them.
+    /// The id of the standby for which all writes wait, because the other standby does not keep up with them.
     pub(crate) awaited: watch::Sender<Option<u64>>,
     /// The last measured round trip to each peer.
     pub(crate) round_trips: Mutex<BTreeMap<u64, Duration>>,
@@ -245,7 +246,8 @@ impl Live {
         Ok(())
     }
 
-    /// Puts the file's classes into effect. An edit alone does not, because it may turn files into recordings that expire.
+    /// Puts the file's classes into effect. A mere edit of the file does not do that, because a new class may turn
+    /// files into recordings that expire.
     pub(crate) fn adopt_classes(&self) -> anyhow::Result<()> {
         let mut one_at_a_time = self.lock_stamp();
         self.reload_with_stamp(&mut one_at_a_time);

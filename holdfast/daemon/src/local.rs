@@ -37,8 +37,8 @@ impl LocalNode {
         config.vip.is_some() || !config.units.is_empty()
     }
 
-    /// Updates the relation with a peer from its status. If the two conflict, clears the membership, the configuration id
-    /// and the operator's orders in that status, so that this node does not adopt them.
+    /// Updates the relation with a peer from its status. If the two conflict, clears the membership, the configuration
+    /// id and the operator's orders in that status, so that this node does not adopt them.
     pub(crate) fn screen(&self, from: NodeId, status: &mut NodeStatus) {
         self.for_exchange(&self.view()).screen(from, status);
     }

@@ -23,7 +23,8 @@ use crate::sync::{blocking, lock};
 use crate::{escape, words};
 
 const EVERY: Duration = Duration::from_secs(1);
-/// The least pause between two scans of a directory. On the active node, hardly anything can reach that directory.
+/// The minimum pause between two scans of a directory. It is longer on the active node, where the bind covers the local
+/// directory and hardly anything can change it.
 const STANDBY_PAUSE_MS: u64 = 8000;
 const ACTIVE_PAUSE_MS: u64 = 60_000;
 /// A large directory is scanned less often, so that the load does not grow with its size.
@@ -77,7 +78,7 @@ impl LocalFilesService {
             self.local.is_active(),
         );
         let mut paths = binds(config.own_units());
-        // Unlike most calls, `readlink` asks nothing of a mount that hangs.
+        // Skip symbolic links. Unlike most calls, `readlink` does not block on a mount that hangs.
         paths.retain(|path| is_watched(config, path) && path.read_link().is_err());
         all.retain(|path, _| paths.contains(path));
         for path in paths {

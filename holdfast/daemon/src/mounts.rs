@@ -27,8 +27,8 @@ use std::time::Duration;
 
 /// How long a node that has lost the active role waits for the agent to report that the PBX is dead.
 const FENCE_TIMEOUT_MS: u64 = 5_000;
-/// How often the daemon checks that the mount path still leads to its mount. The loop runs at least every `RETRY_INTERVAL`, so a
-/// lost mount is noticed within a second.
+/// How often the daemon checks that the mount path still leads to its mount. The loop runs at least every
+/// `RETRY_INTERVAL`, so a lost mount is noticed within a second.
 const CHECK_PATH_EVERY_MS: u64 = 400;
 /// The longest pause between two passes of the loop in `follow`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -134,8 +134,8 @@ impl OperatorService {
         }
     }
 
-    /// A migration gives all nodes the units and one mount point. A node that it has left out would take over without
-    /// the PBX, or run it on its local directory.
+    /// Fails if `set` would undrain a node that a migration has left out. A migration gives all nodes the units and the
+    /// same mount point, so such a node would take over without the PBX, or run it on its local directory.
     async fn refuse_to_undrain_unprepared_node(&self, set: &HashMap<String, bool>) -> Result<(), Status> {
         let (given, members) = (self.register.current(), self.local.members());
         for node in &members {

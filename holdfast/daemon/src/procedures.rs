@@ -123,8 +123,9 @@ async fn publish(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Mo
 }
 
 /// Notes since when each procedure keeps the PBX down, and returns the command and the duration of each outage that has
-/// ended. An outage includes the PBX's start, unless the procedure ends first or is undone, which may start the PBX outside
-/// the cluster. The register has the earlier progress, so this outlasts the restarts of the daemon that a procedure causes.
+/// ended. An outage includes the PBX's start, unless the procedure ends first or is undone, which may start the PBX
+/// outside the cluster. The register has the earlier progress, so this outlasts the restarts of the daemon that a
+/// procedure causes.
 fn track_outages(before: &[Progress], now: &mut [Progress], healthy_unix_ms: u64, unix_ms: u64) -> Vec<(String, u64)> {
     let mut ended = Vec::new();
     for earlier in before.iter().filter(|progress| progress.down_since_unix_ms > 0) {
@@ -134,7 +135,7 @@ fn track_outages(before: &[Progress], now: &mut [Progress], healthy_unix_ms: u64
             // The procedure itself has noted when it stopped the PBX.
             Some(progress) if progress.down_since_unix_ms > 0 => {}
             Some(progress) if progress.is_down || !(has_started || progress.is_undoing) => {
-                progress.down_since_unix_ms = since
+                progress.down_since_unix_ms = since;
             }
             _ => {
                 let end = if has_started { healthy_unix_ms } else { unix_ms };
@@ -178,7 +179,8 @@ fn unreadable(command: &str, path: &Path, error: &io::Error) -> Progress {
 }
 
 impl Supervisor {
-    /// Returns true if this node is active and has the marker of a restore that nobody has told it to forget.
+    /// Returns true if this node is active and its file system has the marker of an unfinished restore that the
+    /// operator has not given up.
     fn inherits_restore(&self) -> bool {
         let is_active = self.local.is_active() && self.register.is_confirmed_in(self.local.view().role.term());
         let origin = is_active.then(|| crate::backup::unfinished_restore(&self.local));

@@ -1,5 +1,5 @@
-//! Completes `holdfast node replace`: it hands the new machine its key, and retires the old machine's key once the new one
-//! replicates.
+//! Completes `holdfast node replace`: it hands the new machine its key, and retires the old machine's key once the new
+//! one replicates.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

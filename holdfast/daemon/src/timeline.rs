@@ -69,8 +69,8 @@ impl Timeline {
         self.ends.front().is_some_and(|(first, _)| *first > index)
     }
 
-    /// Returns how many seconds of writes a log of this size holds at the busiest rate, or 0 before the first minute with
-    /// writes.
+    /// Returns how many seconds of writes a log of this size holds at the busiest rate, or 0 before the first minute
+    /// with writes.
     pub(crate) fn log_lasts_s(&self, log_bytes: u64) -> u64 {
         if self.busiest_rate == 0.0 {
             return 0;

@@ -129,8 +129,8 @@ impl Drop for Connection {
     }
 }
 
-/// Streams the lease facts to the agent. The stream ends when `receive_reports` stops accepting the agent's reports, so that
-/// the agent reconnects.
+/// Streams the lease facts to the agent. The stream ends when `receive_reports` stops accepting the agent's reports, so
+/// that the agent reconnects.
 async fn send_facts(
     link: Arc<AgentLink>,
     sender: mpsc::Sender<Result<LeaseFacts, Status>>,

@@ -40,7 +40,8 @@ pub(crate) fn record_outcome(register: &Register, job: &str, outcome: Result<u64
     }
 }
 
-/// Returns true while the machine shuts down. A job that this interrupts has not failed, and another node can still run it.
+/// Returns true while the machine shuts down. A job that this interrupts has not failed, and another node can still run
+/// it.
 pub(crate) async fn is_shutting_down() -> bool {
     let ask = || holdfast_system::systemctl::run(&["show", "--property=SystemState", "--value"]);
     let state = tokio::task::spawn_blocking(ask).await;

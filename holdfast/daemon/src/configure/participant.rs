@@ -223,7 +223,8 @@ impl ParticipantService {
         Ok(backup.flatten().map(escape::path).unwrap_or_default())
     }
 
-    /// Reads the file again, and puts its classes into effect. After a failure, they stay pending, which status reports.
+    /// Reads the file again, and puts its classes into effect. After a failure, they stay pending, which status
+    /// reports.
     fn adopt_classes(&self) {
         if let Err(error) = self.local.live.adopt_classes() {
             tracing::warn!("cannot put the classes into effect: {error:#}");

@@ -34,7 +34,8 @@ struct Watcher {
     /// The PBX's run (see `survey`) whose log files fail2ban has opened.
     opened: Option<u64>,
     failure: Option<String>,
-    /// What the databases' settings name outside the replicated directories. The agent watches a PBX that runs.
+    /// Describes each directory that a critical database would use on this node, and that is not replicated. The list
+    /// is empty while the PBX runs here, because vip-agent watches it then.
     unreplicated: Vec<String>,
     has_tried_firewall: bool,
     rounds: u32,

@@ -149,7 +149,8 @@ impl Peers {
         if let Some(id) = self.local.id_of(peer) {
             self.local.screen(id, &mut status);
             on_status(id, &status);
-            // It has updated the relation, and would only enlarge the status of the cluster.
+            // `screen` has used the summary of the peer's store. Keeping it would only enlarge the status of the
+            // cluster.
             status.summary = None;
         }
         let mut state = self.state();

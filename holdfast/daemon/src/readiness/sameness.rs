@@ -1,5 +1,5 @@
-//! Feeds vip-agent's findings about the server and the PBX's ports to their state machines, and stores what those decide
-//! in the register. `holdfast_status` has the rules.
+//! Checks that callers get the same PBX after a move. It passes the server's settings and the PBX's ports, which
+//! vip-agent reports, to the state machines in `holdfast_status`, and stores their results in the register.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::agent::AgentLink;
 use crate::local::LocalNode;
 use crate::orders::Register;
 
-/// A change of the register, such as `holdfast clear`, is followed at once.
+/// The longest pause between two steps. A change of the register, such as `holdfast clear`, causes a step at once.
 const EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) async fn watch_sameness(local: Arc<LocalNode>, agent: Arc<AgentLink>, register: Arc<Register>) {

@@ -1,7 +1,8 @@
 //! The link to a node on another network: the limit on its rate, and whether writes wait for it.
 //!
 //! 1. A standby carries the writes if it answers, and has what this leader had committed a moment ago.
-//! 2. `cluster.remote_mbit_s` applies while the other standby carries the writes, and commits and the lease are on time.
+//! 2. `cluster.remote_mbit_s` applies while the other standby carries the writes, and commits and the lease are on
+//!    time.
 //! 3. Status names the round trip to a distant standby while the other does not carry the writes.
 //! 4. The round trip to each peer is measured now and then, so that status can say what the loss of a node would cost.
 
@@ -25,12 +26,12 @@ use crate::sync::lock;
 
 /// The limit must end well before the lease, which may depend on the heartbeats that it delays.
 const LIMIT_EVERY: Duration = Duration::from_millis(50);
-/// The moment of rule 1.
+/// How long ago "a moment ago" in rule 1 is. The periodic checks for rules 3 and 4 also run at this interval.
 const MOMENT: Duration = Duration::from_secs(1);
 /// A catch-up lengthens the round trip while it lasts, so an old measurement says little.
 const MEASURE_EVERY_MS: u64 = 30_000;
 
-/// Applies rule 1 to the standby other than `remote`.
+/// Returns true if the standby other than `remote` carries the writes (rule 1). `earlier` is the view of a moment ago.
 fn other_carries_writes(remote: u64, view: &View, earlier: &View) -> bool {
     view.peers.iter().any(|(id, peer)| {
         let answers = peer.up && view.at_ms <= peer.heard_ms + MOMENT.as_millis() as u64;
@@ -38,7 +39,7 @@ fn other_carries_writes(remote: u64, view: &View, earlier: &View) -> bool {
     })
 }
 
-/// Applies rule 2.
+/// Returns true if the rate to the node `remote` may be limited (rule 2).
 fn may_limit(remote: u64, view: &View, earlier: &View, timers: &Timers) -> bool {
     // The lease shows a dead standby first, because a peer reports its state only a few times a second.
     let lease_left = Duration::from_millis(view.lease_until_ms.saturating_sub(view.at_ms));
@@ -49,6 +50,7 @@ fn may_limit(remote: u64, view: &View, earlier: &View, timers: &Timers) -> bool 
         && other_carries_writes(remote, view, earlier)
 }
 
+/// Keeps publishing the rate limit for the peer with priority 0, which is the node that may be on another network.
 pub(crate) async fn limit_rate(local: Arc<LocalNode>) {
     let (mut changes, mut views) = (local.live.changes(), VecDeque::new());
     let set = |limit| {
@@ -67,7 +69,7 @@ pub(crate) async fn limit_rate(local: Arc<LocalNode>) {
             .iter()
             .position(|priority| *priority == 0)
             .filter(|index| *index != config.this);
-        // Even without a rate, this keeps the data short that waits in the kernel ahead of a heartbeat.
+        // Even an unlimited rate is set, because it limits how much data waits in the kernel ahead of a heartbeat.
         let unlimited = remote.map(|index| RateLimit {
             peer: config.cluster.nodes[index].address,
             bytes_per_s: u32::MAX,
@@ -93,7 +95,7 @@ pub(crate) async fn limit_rate(local: Arc<LocalNode>) {
     }
 }
 
-/// Keeps the timeline of the log, and finds the standby of rule 3.
+/// Records when the log grows, and publishes the standby for which all writes wait, if any (rule 3).
 pub(crate) async fn watch_writes(local: Arc<LocalNode>) {
     let remote = &local.live.remote;
     loop {
@@ -110,7 +112,7 @@ pub(crate) async fn watch_writes(local: Arc<LocalNode>) {
     }
 }
 
-/// Applies rule 4.
+/// Measures the round trip to each connected peer periodically, and at once when writes begin to wait for it (rule 4).
 pub(crate) async fn measure_round_trips(local: Arc<LocalNode>) {
     let remote = &local.live.remote;
     // For each connected peer, the time of the last measurement and whether writes waited for that peer.

@@ -14,7 +14,8 @@ use tonic::{Request, Response, Status};
 use super::registry::check_name;
 use super::{Context, once};
 
-/// A caller that does not wait still tries for this long, because the claim of a dead node expires only after ten seconds.
+/// A caller that does not wait still tries for this long, because the claim of a dead node expires only after ten
+/// seconds.
 const TRY_FOR: Duration = Duration::from_secs(15);
 
 pub(crate) struct JobService(Arc<Context>);

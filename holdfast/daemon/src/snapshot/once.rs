@@ -59,7 +59,8 @@ pub(super) async fn claim<'a>(
     })
 }
 
-/// The delay is random, so that two nodes that have both withdrawn their claims do not collide again.
+/// Waits before the next claim. The delay is random, so that two nodes that have both withdrawn their claims do not
+/// collide again.
 pub(super) async fn pause_between_claims() {
     sleep(Duration::from_millis(rand::random_range(300..1500))).await;
 }

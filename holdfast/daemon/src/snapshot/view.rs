@@ -1,4 +1,5 @@
-//! A mounted snapshot, and the conditions under which it has to end. The live file system always comes first.
+//! A mounted snapshot, and the conditions under which it has to end. A snapshot ends rather than take space or time
+//! that the live file system needs.
 
 use super::directories;
 use super::registry::Entry;

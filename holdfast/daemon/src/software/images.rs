@@ -108,7 +108,8 @@ pub(crate) async fn fetch_images(peers: Arc<Peers>, agent: Arc<AgentLink>) {
                 ));
             }
         }
-        // Only the agent can tell a copy's id, and it first creates the containers.
+        // Mark the loaded images as copies. That has to wait for the agent's report, which has their ids. The agent
+        // first creates the containers.
         let reported = Vec::from_iter(agent.state().report.iter().flat_map(|report| report.images.clone()));
         for image in reported.iter().filter(|image| !image.id.is_empty()) {
             if unmarked
@@ -217,9 +218,9 @@ pub(crate) async fn mark_as_copy(image: &str, socket: &str) {
 
 /// Gives this node the image that `source` has under `name`.
 ///
-/// 1. With the containerd store, the image is pulled by its digest if possible. After the load of an archive, that store
-///    leaves the shared layers out of later pulls, and can then neither describe nor export the pulled image. A pull with
-///    that result is undone.
+/// 1. With the containerd store, the image is pulled by its digest if possible. After the load of an archive, that
+///    store leaves the shared layers out of later pulls, and can then neither describe nor export the pulled image. A
+///    pull with that result is undone.
 /// 2. Otherwise the archive of `source` is loaded, unless its layers would break this Docker's later pulls.
 /// 3. If that lacks the layers, the image must be pulled by its digest.
 pub(crate) async fn load_image(

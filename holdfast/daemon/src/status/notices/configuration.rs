@@ -95,7 +95,8 @@ impl Notices<'_> {
         self.advise(Kind::ConfigPending, what, format!("Undo the edit, or {how}."));
     }
 
-    /// All nodes have the same record, so only the active one mentions it.
+    /// Reports that this release has another version of the site's profile. That is the same on all nodes, so only the
+    /// active one reports it.
     fn profile(&mut self) {
         let local = &self.sources.local;
         if let Some(name) = local
