@@ -1,4 +1,5 @@
-//! The last steps of `holdfast setup` and `holdfast join`: writing a node's files, checking the machine and starting it.
+//! The last steps of `holdfast setup` and `holdfast join`: writing a node's files, checking the machine and starting
+//! it.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

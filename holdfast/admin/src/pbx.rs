@@ -41,8 +41,8 @@ pub fn is_working(cluster: &Cluster<'_>) -> bool {
     !cluster.status.needs_agent || agent(cluster).is_some_and(is_healthy)
 }
 
-/// Returns the status once the active node has checked its software again, so that it shows an update that has only just
-/// ended. There is no wait unless the PBX works.
+/// Returns the status once the active node has checked its software again, so that it shows an update that has only
+/// just ended. There is no wait unless the PBX works.
 pub async fn surveyed_status(daemon: &Daemon) -> Result<ClusterStatus> {
     let began = Stopwatch::start();
     let mut asked_unix_ms = None;

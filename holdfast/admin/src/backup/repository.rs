@@ -171,7 +171,8 @@ impl Repository {
         Ok(String::from_utf8_lossy(&output).lines().map(str::to_owned).collect())
     }
 
-    /// Returns true if the record of a backup is damaged. restic leaves such a backup out of its lists, with only a warning.
+    /// Returns true if the record of a backup is damaged. restic leaves such a backup out of its lists, with only
+    /// a warning.
     pub(super) fn has_unreadable_backup(&self) -> Result<bool> {
         let mut missing = self.list("snapshots")?;
         for backup in self.query::<Vec<Backup>>(&mut self.reader(&["snapshots"]))? {
