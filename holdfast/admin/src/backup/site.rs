@@ -218,7 +218,11 @@ impl SiteFiles {
         let nodes = Nodes(&config);
         let mut seen = std::collections::BTreeSet::new();
         for tree in block_on(async { nodes.equipment(nodes.active().await?).await })?.trees {
-            for entry in tree.entries.iter().filter(|it| it.mode & libc::S_IFMT == libc::S_IFREG) {
+            for entry in tree
+                .entries
+                .iter()
+                .filter(|entry| entry.mode & libc::S_IFMT == libc::S_IFREG)
+            {
                 let path = Path::new(&tree.path).join(std::ffi::OsStr::from_bytes(&entry.path));
                 if seen.insert(path.clone()) {
                     let node = write(&path, &entry.contents)?;

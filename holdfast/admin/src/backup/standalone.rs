@@ -204,7 +204,7 @@ impl Standalone<'_> {
     fn describe(&self, site: Option<&Site>, contents: &Contents) {
         (self.say)("The PBX needs:");
         let unknown = ["The same software and address as before. This backup tells neither.".to_owned()];
-        site.map_or(&unknown[..], |it| &it.needs)
+        site.map_or(&unknown[..], |site| &site.needs)
             .iter()
             .for_each(|line| (self.say)(&format!("  {line}")));
         let owners = Vec::from_iter(contents.owners.iter().map(|(uid, gid)| format!("{uid}:{gid}")));
