@@ -78,8 +78,8 @@ pub(super) enum Phase {
     Healthy,
 }
 
-/// Applies rules 1 to 3 of the module's documentation. `recorded` is empty if no version is recorded. `last_matched` is the
-/// installed version that last matched the data since this node became active, or empty.
+/// Applies rules 1 to 3 of the module's documentation. `recorded` is empty if no version is recorded. `last_matched` is
+/// the installed version that last matched the data since this node became active, or empty.
 fn decide(recorded: &str, installed: &str, last_matched: &str, is_upgrading: bool, phase: Phase) -> Option<Change> {
     let is_newer = installed != recorded && numbers(installed) >= numbers(recorded);
     match phase {

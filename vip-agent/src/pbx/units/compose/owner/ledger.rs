@@ -42,8 +42,8 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Returns the last answer to this call if its number is at least `min_number`. Otherwise it returns `Unready::Pending`,
-    /// and makes the call unless an equal one is under way.
+    /// Returns the last answer to this call if its number is at least `min_number`. Otherwise it returns
+    /// `Unready::Pending`, and makes the call unless an equal one is under way.
     pub(super) fn ask<T: FromAnswer>(
         &mut self,
         step: &mut Step<'_>,

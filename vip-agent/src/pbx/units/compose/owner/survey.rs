@@ -1,8 +1,8 @@
 //! The periodic survey of a Compose unit. It reads the file again, maintains the stopped containers and the images, and
 //! reports the software that this node would start. It never starts or stops a container.
 //!
-//! A part for which Docker gives no answer is left to the next survey. `let _ = catch_failure(...)?` waits for such a part, and
-//! ignores its failure.
+//! A part for which Docker gives no answer is left to the next survey. `let _ = catch_failure(...)?` waits for such a
+//! part, and ignores its failure.
 
 use std::time::Duration;
 

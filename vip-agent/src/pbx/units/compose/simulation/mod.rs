@@ -8,8 +8,8 @@
 //! 4. A slow engine causes neither a restart nor a failover (`slow`).
 //! 5. An upgrade of a stopped PBX ends, and older software does not stay on converted data (`upgrades`).
 //!
-//! `HOLDFAST_COMPOSE_SEEDS=FIRST..END` chooses other seeds. A seed also selects the step, the disruption and the engines'
-//! faults.
+//! `HOLDFAST_COMPOSE_SEEDS=FIRST..END` chooses other seeds. A seed also selects the step, the disruption and the
+//! engines' faults.
 
 mod agent;
 mod machine;
