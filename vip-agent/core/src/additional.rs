@@ -14,7 +14,7 @@ const READY_WITHIN: Duration = Duration::from_secs(5);
 
 /// One additional VIP.
 struct Member {
-    /// `ADDRESS/PREFIX`, which is the subject of its notices.
+    /// `ADDRESS/PREFIX`, which is the subject of its faults.
     name: String,
     address: Address,
     /// Since when the VIP has been wanted but not ready.

@@ -155,7 +155,7 @@ fn a_stop_ends_by_hand_by_order_or_at_the_configured_limit() {
             Vec::from_iter((way != "hand").then_some((0, Verb::Start))),
             "{way}"
         );
-        assert!(world.state(0) == "healthy" && world.core.notices().is_empty(), "{way}");
+        assert!(world.state(0) == "healthy" && world.fault_texts().is_empty(), "{way}");
         assert_eq!(world.successor(World::new(1)).running, [true], "{way}");
     }
 }

@@ -1,29 +1,39 @@
-//! The notices that status shows for this agent: alarms, which need an operator, and events, which do not. A notice is
-//! kept until it is cleared, or for ten minutes after it was last raised.
+//! The faults that the core has raised, and that status lists as problems of their own: alarms, which need an operator,
+//! and events, which do not. A fault is kept until it is cleared, or for ten minutes after it was last raised.
+//!
+//! `Core::faults` adds the faults that follow from the core's present state, and so need not be remembered.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 use holdfast_status::Kind;
 use holdfast_status::internal::{Alarm, Fault};
-
-use std::collections::BTreeMap;
 
 use crate::clock::{Now, UnixMs};
 
 const KEPT_MS: u64 = 10 * 60 * 1000;
 
-/// An alarm or an event.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Notice {
-    pub what: String,
-    pub advice: String,
-    pub since: UnixMs,
-    /// True for an alarm, which needs an operator.
-    pub serious: bool,
+/// An alarm or an event. Raising it again replaces the whole value.
+pub(super) struct RaisedFault {
+    /// The fault always has an `alarm`, whose `needs_action` is false for an event.
+    pub(super) fault: Fault,
+    last_raised: UnixMs,
+    /// The released method `Core::identified_notices` returns references, so it keeps its converted copy here. The
+    /// agent never fills this.
+    pub(super) released_form: OnceLock<crate::Notice>,
 }
 
-impl Notice {
-    /// Replaces the advice of its kind with more specific steps.
+impl RaisedFault {
+    /// Replaces the advice of the fault's kind with more specific steps.
     pub(super) fn advise(&mut self, advice: &str) {
-        advice.clone_into(&mut self.advice);
+        if let Some(alarm) = &mut self.fault.alarm {
+            advice.clone_into(&mut alarm.advice);
+        }
+    }
+
+    /// Returns true for an alarm, and false for an event.
+    pub(super) fn needs_action(&self) -> bool {
+        self.fault.alarm.as_ref().is_some_and(|alarm| alarm.needs_action)
     }
 }
 
@@ -32,14 +42,13 @@ pub(super) type Key<'a> = (Kind, &'a str);
 
 #[derive(Default)]
 pub struct Notices {
-    /// Each notice is stored with the time at which it was last raised.
-    all: BTreeMap<(Kind, String), (Notice, UnixMs)>,
+    all: BTreeMap<(Kind, String), RaisedFault>,
     /// The additional VIP that is the subject during a call of `about`.
     vip: Option<String>,
 }
 
 impl Notices {
-    /// Makes an additional VIP the subject of the notices that `work` raises and clears, and names it in their text.
+    /// Makes an additional VIP the subject of the faults that `work` raises and clears, and names it in their text.
     pub(super) fn about(&mut self, vip: &str, work: impl FnOnce(&mut Self)) {
         self.vip = Some(vip.to_owned());
         work(self);
@@ -47,13 +56,13 @@ impl Notices {
     }
 
     /// Reports an event that needs no action.
-    pub(super) fn inform(&mut self, now: Now, key: Key<'_>, what: impl Into<String>) -> &mut Notice {
+    pub(super) fn inform(&mut self, now: Now, key: Key<'_>, what: impl Into<String>) -> &mut RaisedFault {
         self.clear(key);
         self.raise(now, key, what.into(), false)
     }
 
     /// Reports a state that needs an operator. An alarm that is raised again keeps its start time.
-    pub(super) fn alarm(&mut self, now: Now, key: Key<'_>, what: impl Into<String>) -> &mut Notice {
+    pub(super) fn alarm(&mut self, now: Now, key: Key<'_>, what: impl Into<String>) -> &mut RaisedFault {
         self.raise(now, key, what.into(), true)
     }
 
@@ -65,20 +74,42 @@ impl Notices {
         }
     }
 
-    pub(super) fn raise(&mut self, now: Now, (id, subject): Key<'_>, what: String, serious: bool) -> &mut Notice {
-        let (key, what) = match &self.vip {
-            Some(vip) => ((id, vip.clone()), format!("{vip}: {what}")),
-            None => ((id, subject.to_owned()), what),
+    /// Raises an alarm or an event. It keeps the start time of the fault that it replaces, unless one of the two is an
+    /// alarm and the other an event.
+    pub(super) fn raise(
+        &mut self,
+        now: Now,
+        (kind, subject): Key<'_>,
+        what: String,
+        needs_action: bool,
+    ) -> &mut RaisedFault {
+        let (subject, what) = match &self.vip {
+            Some(vip) => (vip.clone(), format!("{vip}: {what}")),
+            None => (subject.to_owned(), what),
         };
-        let earlier = self.all.get(&key).filter(|(notice, _)| notice.serious == serious);
-        let notice = Notice {
+        let key = (kind, subject.clone());
+        let earlier = self.all.remove(&key).and_then(|earlier| earlier.fault.alarm);
+        let since_unix_ms = match earlier {
+            Some(earlier) if earlier.needs_action == needs_action => earlier.since_unix_ms,
+            _ => now.unix.0,
+        };
+        let fault = Fault {
+            kind,
+            subject,
             what,
-            advice: id.advice(),
-            since: earlier.map_or(now.unix, |(notice, _)| notice.since),
-            serious,
+            finding: None,
+            alarm: Some(Alarm {
+                advice: kind.advice(),
+                since_unix_ms,
+                needs_action,
+            }),
+            is_beyond_repair: false,
         };
-        self.all.remove(&key);
-        &mut self.all.entry(key).or_insert((notice, now.unix)).0
+        self.all.entry(key).or_insert(RaisedFault {
+            fault,
+            last_raised: now.unix,
+            released_form: OnceLock::new(),
+        })
     }
 
     pub(super) fn clear(&mut self, key: Key<'_>) {
@@ -89,38 +120,21 @@ impl Notices {
     /// Clears the alarms about a unit and its services.
     pub(super) fn clear_alarms_of(&mut self, unit: &str) {
         self.all
-            .retain(|(_, subject), (notice, _)| !notice.serious || subject.split('/').next() != Some(unit));
+            .retain(|(_, subject), raised| !raised.needs_action() || subject.split('/').next() != Some(unit));
     }
 
-    /// Removes all notices. One whose cause lasts is raised again in the next step.
+    /// Removes all faults. One whose cause lasts is raised again in the next step.
     pub(super) fn clear_all(&mut self) {
         self.all.clear();
     }
 
     pub(super) fn forget_old(&mut self, now: UnixMs) {
         self.all
-            .retain(|_, (_, raised)| now.0.saturating_sub(raised.0) < KEPT_MS);
+            .retain(|_, raised| now.0.saturating_sub(raised.last_raised.0) < KEPT_MS);
     }
 
-    pub(super) fn faults(&self) -> impl Iterator<Item = Fault> {
-        self.all.iter().map(|((kind, subject), (notice, _))| Fault {
-            kind: *kind,
-            subject: subject.clone(),
-            what: notice.what.clone(),
-            finding: None,
-            alarm: Some(Alarm {
-                advice: notice.advice.clone(),
-                since_unix_ms: notice.since.0,
-                needs_action: notice.serious,
-            }),
-            is_beyond_repair: false,
-        })
-    }
-
-    /// Returns each notice with its problem id and subject.
-    pub(super) fn iter(&self) -> impl Iterator<Item = ((&str, &str), &Notice)> {
-        self.all
-            .iter()
-            .map(|((id, subject), (notice, _))| ((id.id(), subject.as_str()), notice))
+    /// Returns the faults in the order of their kinds and subjects.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &RaisedFault> {
+        self.all.values()
     }
 }

@@ -166,14 +166,14 @@ fn a_stopped_pbx_that_is_started_by_hand_is_stopped_again_except_during_maintena
 }
 
 #[test]
-fn clear_retries_a_failed_unit_at_once_and_removes_its_notices() {
+fn clear_retries_a_failed_unit_at_once_and_removes_its_faults() {
     let mut world = World::new(1).activated();
     (world.running[0], world.refuses[0]) = (false, true);
     run(&mut world, 100_000);
     world.refuses[0] = false;
     world.orders.clear_revision += 1;
     run(&mut world, 1000);
-    assert_eq!((world.state(0), world.core.notices()), ("healthy", vec![]));
+    assert_eq!((world.state(0), world.fault_texts()), ("healthy", vec![]));
 }
 
 #[test]

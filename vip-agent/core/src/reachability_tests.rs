@@ -78,7 +78,7 @@ fn a_conflict_is_reported_and_defended_at_a_bounded_rate_without_a_failover() {
     assert!((3..=6).contains(&world.count(Duty::Announce)));
     assert!(world.core.vip_held() && !world.gives_up());
     world.pass_leased(Role::Active, 7, 13_000);
-    assert!(!world.has_alarm(MAC) && world.core.notices()[0].what.contains(MAC));
+    assert!(!world.has_alarm(MAC) && world.fault_texts()[0].contains(MAC));
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn a_routing_fault_causes_one_failover_and_is_remembered_until_the_routes_change
     world.tell(AddressEvent::Changed { routing: false });
     assert!(!world.is_eligible() && world.core.is_last_resort(at(world.now)));
     world.tell(AddressEvent::Changed { routing: true });
-    assert!(world.is_eligible() && world.core.notices().is_empty());
+    assert!(world.is_eligible() && world.fault_texts().is_empty());
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn only_a_default_route_that_disappears_is_a_fault_and_clear_accepts_it() {
     assert!(world.gives_up() && world.has_alarm("default route"));
     world.orders.clear_revision += 1;
     world.pass_leased(Role::Active, 7, 6000);
-    assert!(!world.gives_up() && world.core.notices().is_empty());
+    assert!(!world.gives_up() && world.fault_texts().is_empty());
 }
 
 #[test]
@@ -166,14 +166,14 @@ fn a_standby_blames_the_active_node_only_if_it_still_hears_other_probes() {
     assert!(!world.core.vip_unanswered() && !world.is_eligible());
     assert!(world.has_alarm("no longer receives anything"));
     world.watch(1, true, true);
-    assert!(world.is_eligible() && world.core.notices().is_empty());
+    assert!(world.is_eligible() && world.fault_texts().is_empty());
 }
 
 #[test]
 fn probes_that_never_worked_or_that_nobody_should_answer_move_nothing() {
     let mut world = standby();
     world.watch(10, false, false);
-    assert!(world.is_eligible() && world.core.notices().is_empty());
+    assert!(world.is_eligible() && world.fault_texts().is_empty());
     world.watch(2, true, false);
     assert!(world.has_alarm("never answered") && !world.core.vip_unanswered());
     world.watch(1, true, true);

@@ -30,7 +30,7 @@ fn a_replaced_unit_is_stopped_before_its_successor_starts_and_the_others_keep_ru
     world.pass_leased(Role::Active, 7, 3000);
     assert_eq!(world.verbs(), [(0, Verb::Stop), (2, Verb::Start)]);
     assert_eq!((world.state(0), world.state(1)), ("healthy", "healthy"));
-    assert!(!world.core.is_reloading() && world.core.notices().is_empty());
+    assert!(!world.core.is_reloading() && world.fault_texts().is_empty());
 }
 
 #[test]

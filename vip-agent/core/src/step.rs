@@ -1,7 +1,7 @@
 //! The context that the supervision of each unit gets for one call of `Core::step`.
 
 use super::Duty;
-use super::notices::{Key, Notices};
+use super::notices::{Key, Notices, RaisedFault};
 use crate::clock::Now;
 
 /// The time of one step of the core, and where its results go.
@@ -13,12 +13,12 @@ pub(super) struct Step<'a> {
 
 impl Step<'_> {
     /// Reports an event that needs no action.
-    pub(super) fn inform(&mut self, key: Key<'_>, what: String) -> &mut super::Notice {
+    pub(super) fn inform(&mut self, key: Key<'_>, what: String) -> &mut RaisedFault {
         self.notices.inform(self.now, key, what)
     }
 
     /// Reports a state that needs an operator.
-    pub(super) fn alarm(&mut self, key: Key<'_>, what: String) -> &mut super::Notice {
+    pub(super) fn alarm(&mut self, key: Key<'_>, what: String) -> &mut RaisedFault {
         self.notices.alarm(self.now, key, what)
     }
 }

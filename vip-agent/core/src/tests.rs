@@ -290,13 +290,7 @@ fn an_agent_that_starts_on_a_standby_clears_away_what_it_finds() {
     world.pass(300);
     assert_eq!(world.address_until, None);
     assert_eq!(world.running, [false]);
-    assert!(
-        world
-            .core
-            .notices()
-            .iter()
-            .any(|notice| notice.what.contains("found running"))
-    );
+    assert!(world.fault_texts().iter().any(|what| what.contains("found running")));
 }
 
 #[test]
@@ -326,7 +320,8 @@ fn a_unit_started_by_somebody_on_a_standby_is_killed_and_reported() {
     }));
     world.pass(6000);
     assert_eq!(world.running, [false]);
-    assert_eq!(world.core.notices().iter().filter(|notice| notice.serious).count(), 2);
+    let alarms = world.core.notices.iter().filter(|raised| raised.needs_action());
+    assert_eq!(alarms.count(), 2);
     assert!(world.reports("vip-stray") && world.reports("unit-stray"));
 }
 
@@ -335,10 +330,10 @@ fn a_unit_started_by_somebody_on_a_standby_is_killed_and_reported() {
 fn an_interface_without_link_is_reported_and_asks_for_a_switchover() {
     let mut world = active(1);
     let said = |world: &World| {
-        let notices = world.core.notices();
-        notices
+        let texts = world.fault_texts();
+        texts
             .iter()
-            .any(|notice| notice.what.contains("eth0") && notice.what.contains("has no link"))
+            .any(|what| what.contains("eth0") && what.contains("has no link"))
     };
     assert!(!said(&world));
     world.has_link = false;
@@ -371,12 +366,7 @@ fn a_unit_that_outlives_its_kill_is_given_up() {
 fn a_unit_with_an_unknown_state_is_left_alone_for_a_minute() {
     let mut world = active(1);
     world.take();
-    let said = |world: &World| {
-        let notices = world.core.notices();
-        notices
-            .iter()
-            .any(|notice| notice.serious && notice.what.contains("cannot be determined"))
-    };
+    let said = |world: &World| world.has_alarm("cannot be determined");
     world.unclear[0] = true;
     world.pass_leased(Role::Active, 7, 10_000);
     assert!(!said(&world) && world.state(0) == "healthy");

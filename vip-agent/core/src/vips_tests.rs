@@ -171,7 +171,8 @@ impl Node {
     }
 
     fn problems(&self) -> Vec<(&str, &str)> {
-        self.core.identified_notices().map(|(key, _)| key).collect()
+        let faults = self.core.notices.iter().map(|raised| &raised.fault);
+        faults.map(|fault| (fault.kind.id(), fault.subject.as_str())).collect()
     }
 }
 

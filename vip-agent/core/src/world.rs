@@ -244,14 +244,21 @@ impl World {
     }
 
     pub(super) fn has_alarm(&self, words: &str) -> bool {
-        let notices = self.core.notices();
-        notices
+        let mut all = self.core.notices.iter();
+        all.any(|raised| raised.needs_action() && raised.fault.what.contains(words))
+    }
+
+    /// Returns the text of each alarm and event.
+    pub(super) fn fault_texts(&self) -> Vec<&str> {
+        self.core
+            .notices
             .iter()
-            .any(|notice| notice.serious && notice.what.contains(words))
+            .map(|raised| raised.fault.what.as_str())
+            .collect()
     }
 
     pub(super) fn reports(&self, id: &str) -> bool {
-        self.core.identified_notices().any(|((raised, _), _)| raised == id)
+        self.core.notices.iter().any(|raised| raised.fault.kind.id() == id)
     }
 
     pub(super) fn take(&mut self) -> Vec<Duty> {

@@ -38,7 +38,7 @@ impl Conflict {
         self.needs_defence = true;
     }
 
-    /// Turns the alarm into a notice about the past once the other host has been silent for long enough.
+    /// Turns the alarm into an event about the past once the other host has been silent for long enough.
     pub(super) fn expire(&mut self, now: Now, notices: &mut Notices) {
         if let Some((mac, _)) = self.claim.take_if(|(_, at)| now.boot.since(*at) >= OVER_AFTER) {
             let what = format!("another host, with the MAC address {mac}, used the VIP and has stopped");

@@ -188,12 +188,12 @@ impl Model {
     fn reporters(&self, id: &str) -> [bool; 3] {
         self.nodes
             .each_ref()
-            .map(|node| node.notices.iter().any(|((raised, _), _)| raised == id))
+            .map(|node| node.notices.iter().any(|raised| raised.fault.kind.id() == id))
     }
 
     fn alarms(&self, index: usize) -> Vec<&str> {
-        let serious = self.nodes[index].notices.iter().filter(|(_, notice)| notice.serious);
-        serious.map(|((id, _), _)| id).collect()
+        let alarms = self.nodes[index].notices.iter().filter(|raised| raised.needs_action());
+        alarms.map(|raised| raised.fault.kind.id()).collect()
     }
 }
 

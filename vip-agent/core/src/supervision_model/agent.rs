@@ -161,10 +161,10 @@ impl Node {
                 stage: Stage::Begin(verb),
             });
         }
-        for ((id, name), notice) in self.notices.iter() {
-            if id == Kind::UnitRestarted.id() {
-                let unit = if name == "pbx" { PBX } else { DATABASE };
-                self.events[unit].insert(notice.since.0);
+        for fault in self.notices.iter().map(|raised| &raised.fault) {
+            if fault.kind == Kind::UnitRestarted {
+                let unit = if fault.subject == "pbx" { PBX } else { DATABASE };
+                self.events[unit].insert(fault.alarm.as_ref().unwrap().since_unix_ms);
             }
         }
     }
