@@ -1,5 +1,5 @@
 //! Checks that no crate gains an import cycle, and that the modules of `storage` and `replicator` import only from
-//! lower layers.
+//! lower layers. It also checks that one function sets what a node advertises to its peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -143,6 +143,61 @@ fn the_list_of_modules_in_import_cycles_only_shrinks() {
         listed.is_subset(&found),
         "remove {:?} from tests/import-cycles.txt",
         &listed - &found
+    );
+}
+
+/// Returns the code of a file as one line, without comments and indentation.
+fn code_of(file: &Path) -> String {
+    let text = std::fs::read_to_string(file).unwrap();
+    let lines = text.lines().map(str::trim_start);
+    lines.filter(|line| !line.starts_with("//")).collect()
+}
+
+/// Returns the fields that the Raft core copies into its state message and that its owner supplies.
+fn advertised_fields() -> BTreeSet<String> {
+    let output = std::fs::read_to_string("../replicator/src/raft/core/output.rs").unwrap();
+    let (_, send_state) = output.split_once("fn send_state(").unwrap();
+    let (message, _) = send_state.split_once("};").unwrap();
+    message
+        .lines()
+        .filter_map(|line| line.trim().split_once(": "))
+        .filter(|(field, value)| value.contains(&format!("self.{field}")))
+        .map(|(field, _)| field.to_owned())
+        // The core keeps this index itself, in `applied_to`.
+        .filter(|field| field != "applied")
+        .collect()
+}
+
+/// Other files must not even read these fields, because the node has the values in its own state. That keeps the rule
+/// independent of how an assignment is written.
+#[test]
+fn only_one_file_touches_what_the_core_advertises() {
+    let root = Path::new("../replicator/src");
+    let writer = root.join("node/advertise.rs");
+    let mut advertised = advertised_fields();
+    assert!(advertised.contains("suspended"), "{advertised:?}");
+    advertised.extend(["set_findings", "set_vip_ungated"].map(str::to_owned));
+    let used_in = |file: &Path| -> BTreeSet<String> {
+        let members = first_segments(&code_of(file), "core.").into_iter();
+        members.filter(|member| advertised.contains(member)).collect()
+    };
+
+    for file in sources(root) {
+        if file != writer && !file.starts_with(root.join("raft")) {
+            let used = used_in(&file);
+            assert!(
+                used.is_empty(),
+                "{}: leave {used:?} to `Node::advertise`",
+                file.display()
+            );
+        }
+    }
+
+    let set_by_set_findings = ["eligible", "findings", "healthy_replica", "last_resort", "second_best"];
+    let not_set: Vec<_> = (&advertised - &used_in(&writer)).into_iter().collect();
+    assert_eq!(
+        not_set, set_by_set_findings,
+        "`Node::advertise` must set each new field"
     );
 }
 

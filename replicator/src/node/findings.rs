@@ -21,6 +21,8 @@ const LATE_MAX_MS: u64 = 10_000;
 /// The observations that must be remembered from one tick to the next.
 #[derive(Default)]
 pub(super) struct Observed {
+    /// This node's own findings as of the last `observe_nodes`. They are the ones that the peers are told.
+    pub(super) own: Findings,
     /// For each node, its findings and since when it has had them.
     timelines: [Timeline; 3],
     /// True if a finding has changed since the view was last published.
@@ -31,6 +33,17 @@ pub(super) struct Observed {
     has_lacked_lease: bool,
     /// The term in which this node has been the leader without the role, and since when.
     vacant_since: Option<(u64, u64)>,
+}
+
+impl Observed {
+    /// Returns the observations that apply until the first `observe_nodes`.
+    pub(super) fn at_start(never_serves: bool) -> Self {
+        let starting = Findings::NONE.with(Finding::Starting);
+        Self {
+            own: starting.with_if(never_serves, Finding::NeverServes),
+            ..Self::default()
+        }
+    }
 }
 
 /// Converts a Raft id to the node type of `holdfast_placement`.
@@ -46,7 +59,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let own = self.config.id;
         self.observe_lease();
         let findings = self.own_findings();
-        self.core.set_findings(findings);
+        self.observed.own = findings;
+        self.advertise();
         for node in placement::Node::ALL {
             let findings = match NodeId(node.id()) {
                 id if id == own => findings,
@@ -245,7 +259,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             _ => self.now.boot_ms,
         };
         NodeFacts {
-            priority: core.priority,
+            priority: self.priority(),
             last_index: core.last(),
             ..timeline.facts(as_of_ms)
         }

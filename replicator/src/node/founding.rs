@@ -40,13 +40,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// Records the operator's confirmation (rule 2). With `dry_run`, it only checks.
     pub(super) fn confirm_founding(&mut self, dry_run: bool) -> Result<(), FoundingError> {
         self.founding_obstacle().map_or(Ok(()), Err)?;
-        self.core.founding_confirmed |= !dry_run;
+        self.founding_confirmed |= !dry_run;
+        self.advertise();
         Ok(())
     }
 
     /// Applies rule 4 to the peer that has sent this state.
     pub(super) fn accept_store_while_empty(&mut self, from: NodeId, state: &NodeState) {
-        if self.core.last() > 0 || self.core.history != 0 {
+        if self.core.last() > 0 || self.own_store.history != 0 {
             return;
         }
         let is_confirmed = state.founding_confirmed || self.core.is_founding_confirmed();
@@ -63,6 +64,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// peer connects.
     pub(super) fn update_founding(&mut self) {
         self.core.may_found = self.core.last() == 0 && self.founding_obstacle().is_none();
-        self.core.founding_confirmed &= self.core.may_found;
+        self.founding_confirmed &= self.core.may_found;
+        self.advertise();
     }
 }

@@ -27,11 +27,21 @@ const HANDSHAKE_WAIT_MS: u64 = 2_500;
 /// A change to a file takes at least this much of the log.
 const CHANGE_BYTES_MIN: u64 = 128;
 
+/// What the node has last read about its own store. Other threads change the originals at any time.
+#[derive(Clone, Copy, Default)]
+pub(super) struct OwnStore {
+    /// Identifies the file system. It is zero if there is none yet.
+    pub(super) history: u64,
+    pub(super) stage: Stage,
+    /// The newest entries whose changes the store has.
+    pub(super) tip: Option<Span>,
+}
+
 impl<D: Disk, M: Meta> Node<D, M> {
     /// Passes this node's current state to the core and to `Lineage`, which report it to the peers. The node calls this
     /// at its start and at each tick.
     pub(super) fn update_standing(&mut self) {
-        let (now_ms, lineage) = (self.now.boot_ms, &self.shared.lineage);
+        let now_ms = self.now.boot_ms;
         // The stage follows from the recovery mark and the record of `holdfast recover --alone`.
         let stage = match (
             self.shared.is_recovering(),
@@ -44,16 +54,20 @@ impl<D: Disk, M: Meta> Node<D, M> {
         };
         let serves = !matches!(self.role, Role::None | Role::Lost { .. });
         self.serving_since_ms = serves.then(|| self.serving_since_ms.unwrap_or(now_ms));
+        let history = self.shared.lineage.history();
+        let tip = self.shared.store.ancestry_tip().map(span::encode);
+        self.own_store = OwnStore { history, stage, tip };
+        self.advertise();
+
+        let lineage = &self.shared.lineage;
         let core = &mut self.core;
-        (core.history, core.stage) = (lineage.history(), stage);
-        core.tip = self.shared.store.ancestry_tip().map(span::encode);
         let quorum_since_term = core.quorum_since_term(now_ms);
         let quorum_start = self.shared.store.first_entry_since(Term(quorum_since_term));
         // A store without a checkpoint knows no history until redo, but its peers must not take it for empty.
-        let unapplied = (core.history == 0 && core.last() > 0).then(Span::default);
+        let unapplied = (history == 0 && core.last() > 0).then(Span::default);
         let standing = Standing {
             stage: stage.into(),
-            tip: core.tip.or(unapplied),
+            tip: tip.or(unapplied),
             served_ms: self.serving_since_ms.map_or(0, |since_ms| now_ms - since_ms + 1),
             quorum_since_term,
             quorum_start: quorum_start.map(span::encode),
@@ -65,7 +79,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let logged = &core.fingerprints.ancestry;
         let own = Own {
             id: self.config.id.0,
-            history: core.history,
+            history,
             stage,
             is_alone: core.reports_alone(),
             leader: core.leader().filter(|_| serves).unwrap_or(0),
@@ -106,7 +120,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Updates the relation with the peer that sent this state. Returns true if the state proves a fork.
     pub(super) fn check_peer_history(&mut self, from: NodeId, state: &NodeState) -> bool {
-        let (lineage, own) = (&self.shared.lineage, self.core.history);
+        let (lineage, own) = (&self.shared.lineage, self.own_store.history);
         let is_same = own != 0 && state.history == own;
         // An older release reports no stage, but it elects another leader only after the quorum has returned.
         let has_quorum = state.stage() == Stage::Quorum || ![0, self.config.id.0].contains(&state.leader);
@@ -161,11 +175,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let PeerMessage::State(state) = message else {
             return !is_strange && !record.relation.is_lasting_conflict();
         };
-        (state.store, state.receiver_store) = (self.shared.lineage.store(), record.store);
-        state.third_store = self.store_ids.vouches(to);
-        state.has_forked = record.relation == Relation::Forked;
-        // A peer with a shorter log cannot compare this node's last entry.
-        state.hash = record.proof.or(state.hash);
+        self.advertise_stores(to, &record, state);
         !is_strange || record.relation.is_conflict() || record.relation == Relation::Empty
     }
 

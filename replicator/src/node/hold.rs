@@ -38,6 +38,8 @@ pub(super) struct Stall {
     committed: u64,
     /// How long entries have waited without a commit. It counts ticks, so that a paused machine sees no stall.
     waited_ms: u64,
+    /// True if this node's disk did not respond at the last tick.
+    pub(super) is_disk_stalled: bool,
     /// True while the stall suspends the role.
     pub(super) holds_role: bool,
     /// True if the current stall of this node's disk falls under rule 3.
@@ -59,6 +61,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let waits_for_own_disk = health.has_read_older_than(stall_ms) || (is_stalled_here && self.sequencer.is_full());
         let is_incurable_here = waits_for_own_disk && self.successor(Grade::Broken).is_none();
         let do_peers_suffice = is_stalled_here && self.do_peer_disks_suffice();
+        self.stall.is_disk_stalled = is_stalled_here;
+        self.advertise();
 
         // Measure how long entries have waited for a commit. Without a lease, the network may be the cause, so that
         // time does not count.
@@ -73,7 +77,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
         } else {
             0
         };
-        core.disk_stalled = is_stalled_here;
 
         // Rules 4 and 5: step down if this node's disk keeps the cluster from committing.
         let is_blocked = is_waiting && is_stalled_here;
@@ -117,7 +120,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if is_stalled_here {
             stall.is_shared |= stall.holds_role || core.is_peer_stalled();
         } else if std::mem::take(&mut stall.is_shared) {
-            health.forget_slow_writes();
+            self.shared.health.forget_slow_writes();
             self.disk_distrusted_until_ms = 0;
         }
     }

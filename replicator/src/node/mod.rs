@@ -9,13 +9,14 @@
 //!
 //! This file has the state. The methods of `Node` are spread over the submodules, by subject:
 //!
-//! - The main loop: `event`, `tick`, `round`, `requests`, `peers`, `publish`, `start` and `stop`.
+//! - The main loop: `event`, `tick`, `round`, `requests`, `peers`, `advertise`, `publish`, `start` and `stop`.
 //! - The active role: `role`, `promotion`, `findings`, `failover`, `switchover`, `switchover_driver` and `hold`.
 //! - Peers with other data: `history`, `lineage`, `relation`, `contest` and `store_ids`.
 //!
 //! docs/glossary.md defines the terms. Points in time are milliseconds of CLOCK_BOOTTIME, unless they are said to be
 //! wall clock times.
 
+mod advertise;
 mod agent;
 pub(crate) mod checks;
 mod config;
@@ -112,6 +113,9 @@ pub struct Node<D: Disk, M: Meta> {
     /// Batches the committed entries for the apply worker.
     apply_buffer: ApplyBuffer,
     store_ids: store_ids::StoreIds,
+    own_store: history::OwnStore,
+    /// True while an operator's confirmation that empty nodes may create a file system is in force (see `founding`).
+    founding_confirmed: bool,
     /// The bytes of the log that entries may use. The rest is kept for votes.
     log_capacity: u64,
 
@@ -123,6 +127,9 @@ pub struct Node<D: Disk, M: Meta> {
     ticks: u64,
 
     role: Role,
+    /// True if the last `step_role` left the role suspended. A role that is lost between two rounds is still reported
+    /// as suspended until the next one.
+    suspended_in_last_round: bool,
     /// The role epoch of the current active role, or of the next one. A request with another epoch fails.
     epoch: RoleEpoch,
     /// The timeline of this node's last promotion.
@@ -155,6 +162,8 @@ pub struct Node<D: Disk, M: Meta> {
     disk_distrusted_until_ms: u64,
     /// The latest measurement of the store's free space.
     probe: worker::Probe,
+    /// What `update_room` has last computed from `probe`. It is `None` until then.
+    own_space: Option<room::OwnSpace>,
     /// The bytes that both this node and the standby with more space can still store.
     room: u64,
     /// Why this node cannot serve. It still keeps the log and votes, unless it is `withdrawn` as well.

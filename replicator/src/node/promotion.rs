@@ -68,7 +68,12 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let gate = &self.shared.gate;
         gate.set_lease(if role == Role::None { 0 } else { facts.lease_until_ms });
         gate.set_serving(role.accepts() && self.switchover_allows_requests());
-        self.core.suspended = matches!(role, Role::Suspended { .. });
+        // Rounds are frequent, so `advertise` is called only for a change.
+        let is_suspended = matches!(role, Role::Suspended { .. });
+        if is_suspended != self.suspended_in_last_round {
+            self.suspended_in_last_round = is_suspended;
+            self.advertise();
+        }
         if role == previous {
             return;
         }

@@ -6,7 +6,7 @@
 use super::role::Role;
 use super::worker::{ApplyWork, KeysWanted};
 use super::{Action, Actions, AgentFacts, Command, Node, Observation};
-use crate::raft::core::{Core, DEFAULT_PRIORITY};
+use crate::raft::core::Core;
 use crate::raft::memory_log::OldEntries;
 use crate::write::epoch::RoleEpoch;
 use crate::write::request::{Failure, Request};
@@ -154,8 +154,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Takes a new report about vip-agent and the operator's orders.
     fn on_agent(&mut self, facts: AgentFacts) {
-        self.core.stop_order = facts.stop_order;
-
         // A node that started without a VIP and units has taken them from its configuration file.
         if let Some(wait_ms) = facts.adopted_vip_wait_ms {
             if let Some(failover) = self.failover.as_mut().filter(|_| !self.config.has_vip) {
@@ -175,13 +173,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if times_pbx_start && facts.units_healthy && !self.agent.units_healthy {
             self.record_failover_time(|failover| &mut failover.units_ms);
         }
-        if !self.config.never_serves {
-            self.core.priority = facts.priority.max(DEFAULT_PRIORITY);
-            self.core.set_vip_ungated(facts.vip_ungated);
-        }
         let have_orders_changed = self.agent.orders != facts.orders || self.agent.drained != facts.drained;
         self.observed.has_changed |= have_orders_changed;
         self.agent = facts;
+        self.advertise();
     }
 
     /// Passes a change to the sequencer, parks it, or fails it, depending on the role and the lease.

@@ -10,6 +10,18 @@ use crate::write::space::{Floors, headroom};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
 
+/// The space of this node's store, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct OwnSpace {
+    /// The free space above the reserve.
+    pub(super) free: u64,
+    /// The free space that overwrites may use, which includes a part of the reserve.
+    pub(super) spare: u64,
+    pub(super) headroom: u64,
+    /// The size of the volume.
+    pub(super) total: u64,
+}
+
 impl<D: Disk, M: Meta> Node<D, M> {
     /// Decides which changes still fit on this node and on the standby with more space. A write needs both disks.
     pub(super) fn update_room(&mut self) {
@@ -17,17 +29,23 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let reserve = self.shared.log_bytes;
         // Overwrites may use half of the reserve, but must stay clear of the quarter at which applying stops.
         let overwrite_reserve = (reserve / 2).max(reserve / 4 + self.config.limits.in_flight_bytes);
-        let core = &mut self.core;
+        let own = OwnSpace {
+            free: space.above(reserve),
+            spare: space.above(overwrite_reserve),
+            headroom: headroom(space, reserve),
+            total: space.total,
+        };
+        self.own_space = Some(own);
+        self.advertise();
+
+        let core = &self.core;
         let applied = self.probe.applied;
-        core.store_free = space.above(reserve);
-        core.store_spare = space.above(overwrite_reserve);
-        self.room = core.least_room((core.store_free, applied), |state| state.store_free);
+        self.room = core.least_room((own.free, applied), |state| state.store_free);
         self.sequencer.full = self.room == 0;
-        self.sequencer.spent = core.least_room((core.store_spare, applied), |state| state.store_spare) == 0;
-        let own = headroom(space, reserve);
-        core.store_headroom = Some(own);
-        core.store_total = Some(space.total);
-        let least = core.least_room((own, applied), |state| state.store_headroom.unwrap_or(state.store_free));
+        self.sequencer.spent = core.least_room((own.spare, applied), |state| state.store_spare) == 0;
+        let least = core.least_room((own.headroom, applied), |state| {
+            state.store_headroom.unwrap_or(state.store_free)
+        });
         self.sequencer.shortage = self.floors().shortage(least);
     }
 
@@ -41,12 +59,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// Returns true if this node's disk is too full for new recordings.
     pub(super) fn is_below_floor(&self) -> bool {
         let is_short = |headroom| headroom == 0 || headroom < self.floors().recordings_bytes;
-        self.core.store_total.is_some_and(|total| total > 0) && self.core.store_headroom.is_some_and(is_short)
+        self.own_space
+            .is_some_and(|own| own.total > 0 && is_short(own.headroom))
     }
 
     /// Returns true if this node is out of room and a handover would restore the writes.
     pub(super) fn is_only_full_node(&self) -> bool {
-        let known = self.core.store_headroom.zip(self.standby_headrooms());
+        let known = self.own_space.map(|own| own.headroom).zip(self.standby_headrooms());
         known.is_some_and(|(own, standbys)| self.floors().is_full_alone(own, standbys, self.shared.log_bytes))
     }
 
@@ -55,7 +74,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     pub(super) fn must_release_versions(&self) -> bool {
         let is_short = |headroom| headroom < self.floors().snapshots_bytes;
         self.room == 0
-            || self.core.store_headroom.is_some_and(is_short)
+            || self.own_space.is_some_and(|own| is_short(own.headroom))
             || self
                 .standby_headrooms()
                 .is_some_and(|both| both.into_iter().all(is_short))
@@ -68,9 +87,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             .config
             .peers()
             .filter_map(|NodeId(id)| self.core.peer(id)?.state?.store_total);
-        self.config
-            .floors
-            .fitted(peers.chain(self.core.store_total).min().unwrap_or(0))
+        let own = self.own_space.map(|own| own.total);
+        self.config.floors.fitted(peers.chain(own).min().unwrap_or(0))
     }
 
     /// Returns `None` unless both standbys are present, are up to date and report their headroom.

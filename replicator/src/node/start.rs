@@ -2,6 +2,7 @@
 
 use super::disk_health::DiskHealth;
 use super::dropped::Drops;
+use super::findings::Observed;
 use super::last_changed::BeforeCrash;
 use super::lineage_files::LineageFiles;
 use super::retention::Kept;
@@ -17,7 +18,6 @@ use crate::write::apply_buffer::ApplyBuffer;
 use crate::write::epoch::RoleEpoch;
 use crate::write::group_commit::GroupCommit;
 use crate::write::sequencer::{Now, Sequencer};
-use holdfast_placement::{Finding, Findings};
 use holdfast_storage::apply::Applier;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
@@ -78,11 +78,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
         core.data_elsewhere = config.was_member || shared.lineage.elsewhere().is_some();
         core.grace_ms = config.grace_ms;
         core.hold_ms = config.hold_ms;
-        if config.never_serves {
-            core.priority = 0;
-        }
-        let starting = Findings::NONE.with(Finding::Starting);
-        core.set_findings(starting.with_if(config.never_serves, Finding::NeverServes));
         if let Some(survivor) = survivor {
             core.start_with_survivor(survivor, shared.is_recovering(), config.vip_wait_ticks());
         }
@@ -109,6 +104,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let reader = Reader::new(shared.clone());
         let thresholds = config.limits.placement;
         let checkpoint = CheckpointWorker::new(shared.clone(), &config.limits);
+        let observed = Observed::at_start(config.never_serves);
         let mut node = Self {
             sequencer: Sequencer::new(opened.store.clone(), shared.fsync_cache.clone()),
             fanout: Default::default(),
@@ -123,11 +119,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
             config,
             core,
             store_ids,
+            own_store: Default::default(),
+            founding_confirmed: false,
             now,
             actions: Vec::new(),
             started_ms: now.boot_ms,
             ticks: 0,
             role: Role::None,
+            suspended_in_last_round: false,
             epoch: RoleEpoch::default(),
             failover: None,
             vip_not_before_ms: 0,
@@ -135,7 +134,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             switchover: None,
             isolated_until_ms: 0,
             agent: AgentFacts::default(),
-            observed: Default::default(),
+            observed,
             moves: Default::default(),
             survivor_deletion_term: 0,
             stall: Default::default(),
@@ -144,6 +143,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             divergent: None,
             disk_trouble: None,
             disk_distrusted_until_ms: 0,
+            own_space: None,
             room: 0,
             halted: None,
             withdrawn: false,
@@ -160,7 +160,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         };
         let apply = ApplyWorker::new(shared.clone(), applier);
         // The handshake needs this node's standing. That cannot wait for the first tick, because a peer may connect
-        // before it.
+        // before it. This is also the first call of `advertise`, so it must precede the first step.
         node.update_standing();
         Ok(Started {
             node,

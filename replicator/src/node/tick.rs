@@ -108,7 +108,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
     fn on_probe(&mut self, probe: Probe) {
         if let Some(history) = probe.history {
             self.shared.lineage.begins(history);
-            self.core.history = history;
+            self.own_store.history = history;
+            self.advertise();
             // This node may know the peers' stores from another file system, whose log indexes mean nothing in this
             // one.
             self.store_ids.discount_both();

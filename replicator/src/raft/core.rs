@@ -199,6 +199,8 @@ impl Peer {
 }
 
 /// The consensus state of one node. `O` reads the log entries that are only on disk.
+///
+/// The owner supplies many of the fields that are sent to the peers. `node::Node` sets them all in `node::advertise`.
 pub struct Core<O: OldEntries> {
     /// The raft-rs state machine. Its storage, `node.store()`, is the in-memory log.
     node: RawNode<MemoryLog<O>>,

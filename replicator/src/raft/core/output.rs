@@ -220,7 +220,8 @@ impl<O: OldEntries> Core<O> {
         )
     }
 
-    /// Adds a state message for each peer to the output, if one is due.
+    /// Adds a state message for each peer to the output, if one is due. `node::advertise` shows where each value comes
+    /// from.
     fn send_state(&mut self, out: &mut Output) {
         let state = stream::NodeState {
             forgetful: self.unclean_start.is_some(),
@@ -252,7 +253,7 @@ impl<O: OldEntries> Core<O> {
             tip: self.tip,
             hash: self.fingerprints.hash_at(self.last()),
             founding_confirmed: self.founding_confirmed,
-            // `Node::may_send` fills in the next three and `third_store` for each receiver. `third` is set below.
+            // `Node::advertise_stores` fills in the next three and `third_store`. `third` is set below.
             store: 0,
             receiver_store: 0,
             has_forked: false,
