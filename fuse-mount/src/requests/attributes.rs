@@ -27,8 +27,8 @@ impl<B: Backend> Dispatcher<B> {
             dispatcher.backend.getattr(ino).map(drop)
         };
         let deadline_ms = self.deadline_ms();
-        self.query_by(deadline_ms, reply, load, move |dispatcher, (), reply| {
-            dispatcher.change_by(
+        self.query_with_deadline(deadline_ms, reply, load, move |dispatcher, (), reply| {
+            dispatcher.change_with_deadline(
                 deadline_ms,
                 Wait::Sequenced,
                 reply,

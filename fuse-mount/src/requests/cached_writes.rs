@@ -120,6 +120,6 @@ impl<B: Backend> Dispatcher<B> {
                 }
             });
         };
-        self.change_or(self.deadline_ms(), wait, reply, op, respond, failed);
+        self.change_with_failure_callback(self.deadline_ms(), wait, reply, op, respond, failed);
     }
 }

@@ -79,11 +79,11 @@ impl<B: Backend> Dispatcher<B> {
         T: Send + 'static,
         R: Refuse,
     {
-        self.query_by(self.deadline_ms(), reply, find, respond);
+        self.query_with_deadline(self.deadline_ms(), reply, find, respond);
     }
 
     /// Works like `query` with a given deadline, so that all steps of a request can share one.
-    pub(crate) fn query_by<T, R>(
+    pub(crate) fn query_with_deadline<T, R>(
         self: &Arc<Self>,
         deadline_ms: u64,
         reply: R,
@@ -118,11 +118,11 @@ impl<B: Backend> Dispatcher<B> {
         op: Op,
         respond: impl FnOnce(&Self, Reply, R) + Send + 'static,
     ) {
-        self.change_by(self.deadline_ms(), Wait::Sequenced, reply, op, respond);
+        self.change_with_deadline(self.deadline_ms(), Wait::Sequenced, reply, op, respond);
     }
 
     /// Works like `change`, with a given deadline. The change waits at least for `wait`.
-    pub(crate) fn change_by<R: Refuse>(
+    pub(crate) fn change_with_deadline<R: Refuse>(
         self: &Arc<Self>,
         deadline_ms: u64,
         wait: Wait,
@@ -130,7 +130,7 @@ impl<B: Backend> Dispatcher<B> {
         op: Op,
         respond: impl FnOnce(&Self, Reply, R) + Send + 'static,
     ) {
-        self.change_or(
+        self.change_with_failure_callback(
             deadline_ms,
             wait,
             reply,
@@ -148,7 +148,7 @@ impl<B: Backend> Dispatcher<B> {
 
     /// Submits a change, and calls `respond` if it succeeds and `failed` if not. `failed` must record the failure
     /// before it replies, so that an `fsync` after the reply knows of it.
-    pub(crate) fn change_or<R: Refuse>(
+    pub(crate) fn change_with_failure_callback<R: Refuse>(
         self: &Arc<Self>,
         deadline_ms: u64,
         wait: Wait,

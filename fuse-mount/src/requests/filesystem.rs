@@ -253,7 +253,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         let find = move |dispatcher: &Arc<Dispatcher<B>>| class::of_new(&*dispatcher.backend, &rules, parent, &named);
         let deadline_ms = self.dispatcher.deadline_ms();
         self.dispatcher
-            .query_by(deadline_ms, reply, find, move |dispatcher, class, reply| {
+            .query_with_deadline(deadline_ms, reply, find, move |dispatcher, class, reply| {
                 let op = Op::Create {
                     parent,
                     name,
@@ -263,7 +263,13 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
                     class,
                     caller,
                 };
-                dispatcher.change_by(deadline_ms, Wait::Sequenced, reply, op, Dispatcher::respond_with_entry);
+                dispatcher.change_with_deadline(
+                    deadline_ms,
+                    Wait::Sequenced,
+                    reply,
+                    op,
+                    Dispatcher::respond_with_entry,
+                );
             });
     }
 

@@ -21,7 +21,7 @@ impl<B: Backend> Dispatcher<B> {
         let deadline_ms = self.deadline_ms();
         let guard = self.punches.begin(ino, range.clone());
         let dispatcher = Arc::clone(self);
-        self.change_by(
+        self.change_with_deadline(
             deadline_ms,
             Wait::Sequenced,
             reply,
@@ -30,7 +30,7 @@ impl<B: Backend> Dispatcher<B> {
                 guard.mark_stored();
                 let pages = range.clone();
                 also.after_invalidation(deadline_ms, PunchReply(reply, guard), ino, pages, move |reply| {
-                    dispatcher.change_by(deadline_ms, Wait::Sequenced, reply, op, move |also, _, reply| {
+                    dispatcher.change_with_deadline(deadline_ms, Wait::Sequenced, reply, op, move |also, _, reply| {
                         also.after_invalidation(deadline_ms, reply, ino, range, |PunchReply(reply, guard)| {
                             drop(guard);
                             reply.ok();

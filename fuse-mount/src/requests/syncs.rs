@@ -56,7 +56,7 @@ impl<B: Backend> Dispatcher<B> {
     pub(crate) fn flush(self: &Arc<Self>, reply: ReplyEmpty, ino: Ino) {
         let find = move |dispatcher: &Arc<Self>| Ok(dispatcher.backend.getattr(ino)?.class.profile().close);
         let deadline_ms = self.deadline_ms();
-        self.query_by(deadline_ms, reply, find, move |dispatcher, close, reply| match close {
+        self.query_with_deadline(deadline_ms, reply, find, move |dispatcher, close, reply| match close {
             Close::Nothing => reply.ok(),
             Close::Durable | Close::Sealed => dispatcher.sync(deadline_ms, reply, ino),
         });

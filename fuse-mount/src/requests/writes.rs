@@ -21,7 +21,7 @@ impl<B: Backend> Dispatcher<B> {
         ino: Ino,
         respond: impl FnOnce(&Self, Reply, R) + Send + 'static,
     ) {
-        self.change_or(
+        self.change_with_failure_callback(
             self.deadline_ms(),
             wait,
             reply,
@@ -54,7 +54,7 @@ impl<B: Backend> Dispatcher<B> {
         // First read the real size, then write there. Both steps share one deadline.
         let deadline_ms = self.deadline_ms();
         let find = move |dispatcher: &Arc<Self>| Ok(dispatcher.backend.getattr(ino)?.size);
-        self.query_by(deadline_ms, reply, find, move |dispatcher, offset, reply| {
+        self.query_with_deadline(deadline_ms, reply, find, move |dispatcher, offset, reply| {
             if offset == kernel_offset {
                 dispatcher.open_files.confirm_size(ino);
             }
@@ -64,7 +64,7 @@ impl<B: Backend> Dispatcher<B> {
                 data,
                 clear_setid,
             };
-            dispatcher.change_by(deadline_ms, wait, reply, op, move |dispatcher, outcome, reply| {
+            dispatcher.change_with_deadline(deadline_ms, wait, reply, op, move |dispatcher, outcome, reply| {
                 reply.written(written(&outcome));
                 if offset != kernel_offset {
                     // The kernel caches the bytes at its own, wrong offset. The invalidation comes after the reply,

@@ -40,7 +40,13 @@ impl Drops {
 
     /// Records that the entries starting at `from` are about to be replaced. `for_a_copy` is true if a resync replaces
     /// them. This reads the log, so the node's loop must not call it.
-    pub(crate) fn note<D: Disk>(&self, log: &LogReader<D>, from: LogIndex, for_a_copy: bool, unix_ms: u64) {
+    pub(crate) fn record_discarded_tail<D: Disk>(
+        &self,
+        log: &LogReader<D>,
+        from: LogIndex,
+        for_a_copy: bool,
+        unix_ms: u64,
+    ) {
         let to = log.last_index();
         if from > to {
             return;

@@ -183,7 +183,7 @@ impl Lineage {
     }
 
     /// Records the history once the first entry is applied.
-    pub(crate) fn begins(&self, history: u64) {
+    pub(crate) fn record_history(&self, history: u64) {
         self.history.store(history, Ordering::Relaxed);
         self.state().own.history = history;
     }
@@ -531,7 +531,7 @@ impl Lineage {
     }
 
     /// Records that this peer has a file system. The first peer is kept.
-    pub(crate) fn is_at(&self, peer: &str) {
+    pub(crate) fn record_peer_with_data(&self, peer: &str) {
         self.elsewhere.get_or_init(|| peer.to_owned());
     }
 

@@ -145,7 +145,7 @@ impl LineageFiles {
             lineage.is_outlived_by(&by);
         }
         if let Some(at) = recover::elsewhere(disk)? {
-            lineage.is_at(&at);
+            lineage.record_peer_with_data(&at);
         }
         Ok((files, lineage))
     }

@@ -38,7 +38,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let joined = handshake.joined.0;
         if handshake.history != 0 {
             self.core.data_elsewhere = true;
-            self.shared.lineage.is_at(&self.name(peer));
+            self.shared.lineage.record_peer_with_data(&self.name(peer));
         }
         self.note_features(peer, handshake.features);
         self.core.greeted(peer.0, handshake.timing, joined);

@@ -202,7 +202,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Lets the requests that waited for the lease or for room continue. The caller has checked the lease.
     pub(super) fn admit_waiting(&mut self) {
-        self.parked.reads.reached(u64::MAX);
+        self.parked.reads.answer_up_to(u64::MAX);
         for request in std::mem::take(&mut self.parked.changes) {
             self.submit(request);
         }

@@ -66,7 +66,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// Returns true if this node is out of room and a handover would restore the writes.
     pub(super) fn is_only_full_node(&self) -> bool {
         let known = self.own_space.map(|own| own.headroom).zip(self.standby_headrooms());
-        known.is_some_and(|(own, standbys)| self.floors().is_full_alone(own, standbys, self.shared.log_bytes))
+        known.is_some_and(|(own, standbys)| {
+            self.floors()
+                .switchover_restores_writes(own, standbys, self.shared.log_bytes)
+        })
     }
 
     /// Returns true if the kept versions of recordings must be deleted to free space. A deletion cannot be undone, so

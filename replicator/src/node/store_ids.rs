@@ -273,7 +273,7 @@ impl StoreIds {
 
     /// Does what `discount` does for both peers, and waits for the disk. Returns false if the result was not saved.
     #[must_use]
-    pub(crate) fn discount_all(mut self) -> bool {
+    pub(crate) fn discount_both_and_wait_for_save(mut self) -> bool {
         self.discount_both();
         self.saver.is_none_or(|mut saver| {
             saver.close();
@@ -319,9 +319,17 @@ mod tests {
         std::fs::write(directory.path().join("peers"), "2 aa 70\n3 bb 80\n").unwrap();
         let in_the_way = directory.path().join("peers.new");
         std::fs::create_dir(&in_the_way).unwrap();
-        assert!(!StoreIds::load(directory.path()).unwrap().discount_all());
+        assert!(
+            !StoreIds::load(directory.path())
+                .unwrap()
+                .discount_both_and_wait_for_save()
+        );
         std::fs::remove_dir(&in_the_way).unwrap();
-        assert!(StoreIds::load(directory.path()).unwrap().discount_all());
+        assert!(
+            StoreIds::load(directory.path())
+                .unwrap()
+                .discount_both_and_wait_for_save()
+        );
         let mut ids = StoreIds::load(directory.path()).unwrap();
         assert!(!ids.accepts(2, "new", 0) && !ids.accepts(3, "new", 0));
         assert!(ids.accepts(2, "cc", 9) && ids.accepts(3, "dd", 9));

@@ -154,7 +154,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Unfit::NeverServes
         } else {
             let state = self.core.peer(id).and_then(|peer| peer.state);
-            let lag = state.and_then(|state| self.core.has_all(id, &state).err());
+            let lag = state.and_then(|state| self.core.check_caught_up(id, &state).err());
             lag.unwrap_or(Unfit::NotEligible)
         }
     }

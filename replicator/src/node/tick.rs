@@ -107,7 +107,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// Takes a measurement of the free space. The probe also reports when an empty store has got its file system.
     fn on_probe(&mut self, probe: Probe) {
         if let Some(history) = probe.history {
-            self.shared.lineage.begins(history);
+            self.shared.lineage.record_history(history);
             self.own_store.history = history;
             self.advertise();
             // This node may know the peers' stores from another file system, whose log indexes mean nothing in this

@@ -487,7 +487,7 @@ mod tests {
         follow_view(&node, true);
         assert!(Key::Maintenance.in_force(&node.copy()).is_some());
 
-        node.lineage.begins(6);
+        node.lineage.record_history(6);
         follow_view(&node, true);
         assert!(Key::Maintenance.in_force(&node.copy()).is_none());
         assert_eq!(node.copy().history, 6);

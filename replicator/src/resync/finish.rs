@@ -21,7 +21,7 @@ pub fn finish<D: Disk, M: Meta>(
 ) -> Result<Identity, StoreError> {
     // This comes first. After a failure or a crash here the store is still marked as being resynced, so the next start
     // repeats it.
-    if target.has_new_history()? && !store_ids.discount_all() {
+    if target.has_new_history()? && !store_ids.discount_both_and_wait_for_save() {
         return Err(StoreError::Disk {
             what: "writing",
             path: "peers".into(),

@@ -194,7 +194,7 @@ impl Handle {
         let committed = self.view.latest().committed;
         self.shared
             .drops
-            .note(&self.shared.log, LogIndex(committed).next(), true, unix_ms());
+            .record_discarded_tail(&self.shared.log, LogIndex(committed).next(), true, unix_ms());
         self.shared.drops.all()
     }
 

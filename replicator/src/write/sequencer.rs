@@ -422,9 +422,9 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
     pub fn progress(&mut self, received: u64, committed: u64) {
         // Update the cache before answering, so that an fsync that follows an answer finds the new commit index.
         self.synced.committed(committed);
-        let mut answered = self.awaiting_receipt.reached(received);
-        answered += self.awaiting_commit.reached(committed);
-        answered += self.awaiting_predicted_commit.reached(committed);
+        let mut answered = self.awaiting_receipt.answer_up_to(received);
+        answered += self.awaiting_commit.answer_up_to(committed);
+        answered += self.awaiting_predicted_commit.answer_up_to(committed);
         self.acknowledged += answered as u64;
         self.unreceived.reached(LogIndex(received));
         self.ctime_changes.received(LogIndex(received));

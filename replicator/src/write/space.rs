@@ -66,7 +66,7 @@ impl Floors {
     ///
     /// Both standbys need room, because the new active node could not commit with this node's full disk. The margin of
     /// half the reserve prevents a switchover when all disks fill together.
-    pub(crate) fn is_full_alone(self, own: u64, standbys: [u64; 2], reserve: u64) -> bool {
+    pub(crate) fn switchover_restores_writes(self, own: u64, standbys: [u64; 2], reserve: u64) -> bool {
         let has_room = |headroom| headroom > self.recordings_bytes + reserve / 2;
         (own == 0 || own < self.recordings_bytes) && standbys.into_iter().all(has_room)
     }

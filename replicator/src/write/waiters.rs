@@ -28,7 +28,7 @@ impl Waiting {
     }
 
     /// Answers the requests that wait for this index or an earlier one, and returns their number.
-    pub(crate) fn reached(&mut self, index: u64) -> usize {
+    pub(crate) fn answer_up_to(&mut self, index: u64) -> usize {
         let mut answered = 0;
         while let Some(first) = self.waiters.first_entry() {
             let (awaited, _) = *first.key();

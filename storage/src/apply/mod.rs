@@ -481,7 +481,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             self.store.unverified.insert(ino, block);
             return Ok(true);
         }
-        self.store.met_rotten(ino, block);
+        self.store.record_corrupt(ino, block);
         tracing::error!(%ino, offset = block * BLOCK, %index, "checksum mismatch in a block that is being partly overwritten");
         Ok(false)
     }

@@ -87,7 +87,7 @@ pub(crate) fn answer<D: Disk, M: Meta>(store: &Store<D, M>, questions: &[Questio
             for block in wrong.by_ref().take(count).flatten() {
                 found.sums[(block - offset / BLOCK) as usize] = sums::DAMAGED;
                 // A corrupt block is repaired even if the check was started without `--repair`.
-                store.met_rotten(ino, block);
+                store.record_corrupt(ino, block);
             }
             found.hash = blake3::hash(found.sums.as_flattened()).as_bytes().to_vec();
         }

@@ -59,7 +59,7 @@ pub(super) fn read<F: DiskFile>(shared: &Shared<F>, mut rest: impl FnMut()) {
         let segment = file.map(|file| Segment { number, file });
         let follows = |replay: &mut Replay| {
             let scanner = Scanner::new(shared.log_id, unread.geometry, segment.as_slice());
-            scanner.goes_on(replay)
+            scanner.continues_chain(replay)
         };
         if !follows(&mut replay) {
             // This segment may be intact and only lack its predecessor, so try it as the start of a new chain.

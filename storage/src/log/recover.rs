@@ -85,7 +85,7 @@ pub(super) fn open<D: Disk>(
     let passed = passed.map(|Skipped { segments, why }| {
         // The writer takes free segments from the end of the list. Reverse them so that it reuses the lowest number
         // first, which keeps the segment numbers free of gaps.
-        free.extend(used.drain(..segments).rev().map(|segment| segment.given_up(true)));
+        free.extend(used.drain(..segments).rev().map(|segment| segment.into_free(true)));
         let first = index.first();
         tracing::warn!(what = why, %first, "log: corruption in checkpointed entries; no data is lost, and the log now starts after them");
         format!("{why}; everything up to there is checkpointed, so the log now starts at entry {first}")
@@ -265,7 +265,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
 
     /// Follows the chain in `replay` through these segments to its end. Returns true if they start with the chain's
     /// next batch and no error occurs.
-    pub(super) fn goes_on(mut self, replay: &mut Replay) -> bool {
+    pub(super) fn continues_chain(mut self, replay: &mut Replay) -> bool {
         self.follow(replay).is_ok_and(|end| end.offset > 0)
     }
 

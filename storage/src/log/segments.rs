@@ -30,7 +30,7 @@ pub(super) struct Segment<F> {
 impl<F> Segment<F> {
     /// Turns a segment that is no longer needed into a free one. `damaged` is true if this segment, or one that is
     /// freed together with it, may be corrupt.
-    pub(super) fn given_up(self, damaged: bool) -> Free<F> {
+    pub(super) fn into_free(self, damaged: bool) -> Free<F> {
         Free {
             path: segment_path(self.number),
             file: self.file,

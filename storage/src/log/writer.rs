@@ -499,7 +499,7 @@ impl<D: Disk> Log<D> {
         // A segment that may be corrupt is zeroed before it is reused. That includes the older segments that were
         // skipped when the log was opened, until `LogReader::read_older` has read them.
         let damaged = held.unread.is_some() || oldest <= held.damaged_to;
-        held.segments.pop_front().map(|segment| segment.given_up(damaged))
+        held.segments.pop_front().map(|segment| segment.into_free(damaged))
     }
 }
 

@@ -167,7 +167,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
                 continue;
             }
             // Report the blocks. The apply thread decides whether they are really corrupt, and they are then repaired.
-            wrong.iter().for_each(|at| self.store.met_rotten(ino, number(*at)));
+            wrong.iter().for_each(|at| self.store.record_corrupt(ino, number(*at)));
             if let Some(at) = pending {
                 let offset = number(at) * BLOCK;
                 return Err(StoreError::InFlux { ino, offset });

@@ -161,7 +161,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         std::mem::take(&mut *corrupt_blocks).into_iter().collect()
     }
     /// Records a corrupt block, so that it is repaired.
-    pub(crate) fn met_rotten(&self, ino: Ino, block: u64) {
+    pub(crate) fn record_corrupt(&self, ino: Ino, block: u64) {
         let mut corrupt_blocks = self.corrupt_blocks.lock().unwrap_or_else(PoisonError::into_inner);
         // A block that does not fit into the set is reported again by a later read or scrub.
         if corrupt_blocks.len() < CORRUPT_BLOCKS_MAX {
@@ -453,7 +453,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         if sum != sums::DAMAGED && !pending().is_empty() && self.applied() == first_applied {
             return Err(StoreError::InFlux { ino, offset }.into());
         }
-        self.met_rotten(ino, number);
+        self.record_corrupt(ino, number);
         Err(StoreError::Rot { ino, offset }.into())
     }
 

@@ -120,7 +120,9 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
         let Shared { health, drops, .. } = &*self.shared;
         self.shared.before_crash.read_before_overwrite(first, &self.log, health);
         let unix_ms = now.wall.secs.max(0).cast_unsigned() * 1000 + u64::from(now.wall.nanos / 1_000_000);
-        health.watch(Work::Log, || drops.note(&self.log.reader(), first, false, unix_ms));
+        health.watch(Work::Log, || {
+            drops.record_discarded_tail(&self.log.reader(), first, false, unix_ms)
+        });
     }
 
     /// Writes and syncs the batch that `begin` has prepared.

@@ -4,7 +4,7 @@
 //! The header of `raft::core` explains "promise", "silent", "present", "suspended" and "hold". `raft::unclean_start`
 //! has the rules behind `Permission`.
 
-use super::standby::heard;
+use super::standby::state_if_present;
 use super::{Core, HERE_MS, Peer};
 use crate::raft::memory_log::OldEntries;
 use crate::raft::released;
@@ -82,7 +82,7 @@ impl<O: OldEntries> Core<O> {
         let own = self.position();
         let mut may_hold = false;
         for (id, peer) in &self.peers {
-            match heard(peer, self.now_ms) {
+            match state_if_present(peer, self.now_ms) {
                 // A leader that has just been cut off still seems present.
                 Some(state) if state.leader == *id && !state.suspended => may_hold = true,
                 Some(state) => {

@@ -42,12 +42,12 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns the findings that a peer reports, and those that this node observes about it.
     pub(crate) fn findings_of(&self, id: u64, now_ms: u64) -> Findings {
-        let Some(state) = self.peer(id).and_then(|peer| heard(peer, now_ms)) else {
+        let Some(state) = self.peer(id).and_then(|peer| state_if_present(peer, now_ms)) else {
             return Findings::NONE.with(Finding::Unreachable);
         };
         let findings = released::findings(&state)
             .with_if(self.survivor().is_some_and(|survivor| survivor != id), Finding::Joining);
-        match self.is_leader().then(|| self.has_all(id, &state)) {
+        match self.is_leader().then(|| self.check_caught_up(id, &state)) {
             Some(Err(Unfit::LeftBehind)) => findings.with(Finding::NeedsResync),
             Some(Err(Unfit::NotReached)) => findings.with(Finding::NotReceiving),
             Some(Err(_)) => findings.with(Finding::CatchingUp),
@@ -69,7 +69,7 @@ impl<O: OldEntries> Core<O> {
     /// Returns what the third node reports about the peer `id`. Returns `None` if the third node is not present or runs
     /// an older release.
     pub(crate) fn relayed(&self, id: u64) -> Option<Third> {
-        heard(self.peer(self.third(id)?)?, self.now_ms)?.third
+        state_if_present(self.peer(self.third(id)?)?, self.now_ms)?.third
     }
 
     /// Returns true if replication with this peer works in both directions.
@@ -79,12 +79,12 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns true if a peer is present and would take part in an election, whether or not it may serve.
     pub fn could_vote(&self, id: u64, now_ms: u64) -> bool {
-        let state = self.peer(id).and_then(|peer| heard(peer, now_ms));
-        state.is_some_and(|state| self.has_all(id, &state).is_ok())
+        let state = self.peer(id).and_then(|peer| state_if_present(peer, now_ms));
+        state.is_some_and(|state| self.check_caught_up(id, &state).is_ok())
     }
 
     /// Checks that a peer has nearly all of this leader's entries, and that new ones reach it.
-    pub(crate) fn has_all(&self, id: u64, state: &NodeState) -> Result<(), Unfit> {
+    pub(crate) fn check_caught_up(&self, id: u64, state: &NodeState) -> Result<(), Unfit> {
         if state.forgetful {
             Err(Unfit::Forgetful)
         } else if self.out_of_reach().contains(&id) {
@@ -106,7 +106,8 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns true if both peers are heard, and their disks and data have no known fault.
     pub(crate) fn are_peers_healthy(&self, now_ms: u64) -> bool {
-        let is_healthy = |peer| heard(peer, now_ms).is_some_and(|state| released::has_healthy_replica(&state));
+        let is_healthy =
+            |peer| state_if_present(peer, now_ms).is_some_and(|state| released::has_healthy_replica(&state));
         self.peers.values().all(is_healthy)
     }
 
@@ -114,7 +115,7 @@ impl<O: OldEntries> Core<O> {
     /// shows that they can commit without it. `is_blocked` means that nothing new was accepted for lack of room; it is
     /// then enough that they have synced everything.
     pub fn go_on_alone(&self, now_ms: u64, is_blocked: bool) -> bool {
-        let are_present = self.peers.values().all(|peer| heard(peer, now_ms).is_some());
+        let are_present = self.peers.values().all(|peer| state_if_present(peer, now_ms).is_some());
         let is_all_committed = is_blocked && self.committed() == self.last();
         let is_recent = is_all_committed || now_ms < self.committed_at_ms + HERE_MS;
         are_present && is_recent && self.committed() > self.durable()
@@ -135,6 +136,6 @@ impl<O: OldEntries> Core<O> {
 }
 
 /// Returns the peer's last state message, if it is recent enough for the peer to count as present.
-pub(crate) fn heard(peer: &Peer, now_ms: u64) -> Option<NodeState> {
+pub(crate) fn state_if_present(peer: &Peer, now_ms: u64) -> Option<NodeState> {
     peer.state.filter(|_| peer.heard_ms + HERE_MS > now_ms)
 }

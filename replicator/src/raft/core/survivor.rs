@@ -15,7 +15,7 @@
 //! 6. A survivor does not elect itself until its peers have had time for a handshake, nor while nodes with another
 //!    history may have a better claim to serve (see `node::contest`).
 
-use super::standby::heard;
+use super::standby::state_if_present;
 use super::{Core, HERE_MS};
 use crate::raft::memory_log::OldEntries;
 use raft::eraftpb::{ConfChange, ConfChangeType, MessageType};
@@ -141,7 +141,7 @@ impl<O: OldEntries> Core<O> {
             Quorum::Alone => !self.has_rival && self.held.is_empty() && self.durable() == self.last(),
             Quorum::Joining { survivor } => {
                 let own = self.position();
-                let state = self.peer(survivor).and_then(|peer| heard(peer, self.now_ms));
+                let state = self.peer(survivor).and_then(|peer| state_if_present(peer, self.now_ms));
                 state.is_some_and(|state| !state.alone && (own.term, own.index) >= (state.last_term, state.last_index))
             }
         }

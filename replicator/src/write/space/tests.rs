@@ -116,17 +116,17 @@ proptest! {
         floors in any_floors(),
         [old, new, third] in [0..10u64, 0..10, 0..10],
     ) {
-        if floors.is_full_alone(old, [new, third], 4) {
+        if floors.switchover_restores_writes(old, [new, third], 4) {
             let room = new.min(old.max(third));
             prop_assert!(room > old + 2 && floors.shortage(room) < Shortage::Recordings);
-            prop_assert!(!floors.is_full_alone(0, [old, third], 4));
+            prop_assert!(!floors.switchover_restores_writes(0, [old, third], 4));
         }
     }
 }
 
 #[test]
 fn the_role_moves_for_recordings_and_the_reserve_but_not_for_logs() {
-    let moves = |floors: Floors, own| floors.is_full_alone(own, [5000; 2], 100);
+    let moves = |floors: Floors, own| floors.switchover_restores_writes(own, [5000; 2], 100);
     assert!(moves(FLOORS, 399) && !moves(FLOORS, 400));
     assert!(moves(Floors::default(), 0) && !moves(Floors::default(), 1));
 }
