@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use holdfast_placement::Finding;
 
-use super::notices::Notices;
+use super::raised_faults::RaisedFaults;
 use super::{Address, AddressEvent, Duty, VipPolicy, Want};
 use crate::clock::{BootMs, Now};
 
@@ -65,22 +65,22 @@ impl Additional {
         position: Option<usize>,
         event: &AddressEvent,
         lease_left: Duration,
-        notices: &mut Notices,
+        faults: &mut RaisedFaults,
     ) {
         for (own, Member { name, address, .. }) in (1..).zip(&mut self.members) {
             if position.is_none_or(|position| position == own) {
-                notices.about(name, |notices| address.hear(now, event.clone(), lease_left, notices));
+                faults.about(name, |faults| address.hear(now, event.clone(), lease_left, faults));
             }
         }
     }
 
     /// Decides the duties and alarms of each VIP. `take_duties` returns the duties.
-    pub(super) fn decide(&mut self, now: Now, want: Want, notices: &mut Notices) {
+    pub(super) fn decide(&mut self, now: Now, want: Want, faults: &mut RaisedFaults) {
         for (position, member) in (1..).zip(&mut self.members) {
             let mut duties = Vec::new();
             member.address.duties(now, want, &mut duties);
             self.duties.extend(duties.into_iter().map(|duty| (position, duty)));
-            notices.about(&member.name, |notices| member.address.update_alarms(now, notices));
+            faults.about(&member.name, |faults| member.address.update_alarms(now, faults));
             if member.address.ready() || member.address.is_in_use() {
                 member.missing_since = None;
                 member.has_failed = false;

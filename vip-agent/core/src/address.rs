@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use holdfast_placement::Finding;
 
-use super::notices::Notices;
+use super::raised_faults::RaisedFaults;
 use super::{Duty, VipPolicy};
 use crate::clock::{BootMs, Now, UnixMs};
 use conflict::Conflict;
@@ -349,8 +349,8 @@ impl Address {
     }
 
     /// Keeps the alarms about the VIP raised for as long as their causes last.
-    pub(super) fn update_alarms(&mut self, now: Now, notices: &mut Notices) {
-        self.conflict.expire(now, notices);
+    pub(super) fn update_alarms(&mut self, now: Now, faults: &mut RaisedFaults) {
+        self.conflict.expire(now, faults);
         let what = self.is_in_use().then(|| match &self.owner {
             Some(mac) if self.is_ceded => format!("another PBX has answered at the VIP, from the MAC address {mac}"),
             Some(mac) => {
@@ -358,15 +358,15 @@ impl Address {
             }
             None => "another PBX has answered at the VIP".to_owned(),
         });
-        notices.set_alarm(now, (Kind::VipInUse, ""), what);
+        faults.set_alarm(now, (Kind::VipInUse, ""), what);
         self.unanswered_query
             .take_if(|(at, _)| now.boot.since(*at) >= SOURCE_EVERY);
         let what = self
             .unanswered_query
             .as_ref()
             .map(|(_, why)| format!("the state of the VIP or its routes is unknown: {why}"));
-        notices.set_alarm(now, (Kind::KernelQueryFailed, ""), what);
-        self.reachability.update(now, notices);
+        faults.set_alarm(now, (Kind::KernelQueryFailed, ""), what);
+        self.reachability.update(now, faults);
     }
 
     /// Returns how long the loop of an active node may sleep without delaying an urgent duty on this VIP.
@@ -382,7 +382,7 @@ impl Address {
     }
 
     /// Updates the state from an event. `lease_left` is how much of the lease remains at `now`.
-    pub fn hear(&mut self, now: Now, event: AddressEvent, lease_left: Duration, notices: &mut Notices) {
+    pub fn hear(&mut self, now: Now, event: AddressEvent, lease_left: Duration, faults: &mut RaisedFaults) {
         match event {
             AddressEvent::Renewed { asked } => self.hear_renewed(now, asked, lease_left),
             AddressEvent::Read {
@@ -390,19 +390,19 @@ impl Address {
                 interface,
                 has_link,
             } => {
-                self.hear_read(now, present, notices);
+                self.hear_read(now, present, faults);
                 if self.reachability.hear_interface(interface, has_link) {
                     // The link has come back. A switch forgets the MAC addresses of a port when its link goes down.
                     self.restart_announcements(now.boot);
                 }
             }
-            AddressEvent::Asked { other } => self.hear_asked(now, other, notices),
+            AddressEvent::Asked { other } => self.hear_asked(now, other, faults),
             AddressEvent::Failed { what } => {
                 self.presence = Presence::Unknown;
                 let what = format!("the VIP could not be changed or read: {what}");
                 // A missing interface has an alarm of its own.
                 let what = self.trouble().is_none().then_some(what);
-                notices.set_alarm(now, (Kind::VipError, ""), what);
+                faults.set_alarm(now, (Kind::VipError, ""), what);
                 self.failed_at = Some(now.boot);
             }
             AddressEvent::ReadUnknown { what } => self.unanswered_query = Some((now.boot, what)),
@@ -415,13 +415,13 @@ impl Address {
             AddressEvent::RoutesChecked { .. } if !self.held() => {}
             AddressEvent::SourceSet => self.hear_source(now, Source::Set, None),
             AddressEvent::SourceCleared => {
-                notices.clear((Kind::VipSourceDiffers, ""));
+                faults.clear((Kind::VipSourceDiffers, ""));
                 let is_lifted = self.lifts_source && self.held();
                 self.hear_source(now, if is_lifted { Source::Lifted } else { Source::Clear }, None);
             }
             AddressEvent::TablesChecked { problem } => {
                 let what = problem.map(|why| format!("some traffic is not sent from the VIP: {why}"));
-                notices.set_alarm(now, (Kind::VipSourceDiffers, ""), what);
+                faults.set_alarm(now, (Kind::VipSourceDiffers, ""), what);
             }
             AddressEvent::SourceFailed { what } => self.hear_source(now, Source::Unknown, Some(what)),
             AddressEvent::RoutesChecked {
@@ -438,7 +438,7 @@ impl Address {
             AddressEvent::Moved => self.has_moved = self.held(),
             // A claim is a conflict only while this node has the VIP. Otherwise an answer shows that the VIP works on
             // its holder.
-            AddressEvent::Claimed { mac, .. } if self.is_live(now.boot) => self.conflict.hear_claim(now, mac, notices),
+            AddressEvent::Claimed { mac, .. } if self.is_live(now.boot) => self.conflict.hear_claim(now, mac, faults),
             AddressEvent::Claimed { is_answer: true, .. } => self.reachability.witness.hear_answer(),
             AddressEvent::Claimed { .. } => {}
             AddressEvent::ProbeHeard => self.reachability.witness.hear_probe(),
@@ -484,7 +484,7 @@ impl Address {
     }
 
     /// Counts the result of a probe that precedes an add. `other` is the MAC address of a host that has answered.
-    fn hear_asked(&mut self, now: Now, other: Option<String>, notices: &mut Notices) {
+    fn hear_asked(&mut self, now: Now, other: Option<String>, faults: &mut RaisedFaults) {
         // This was a periodic probe. The answers to those arrive as `AddressEvent::Claimed`.
         if self.asked_at.is_none() {
             return;
@@ -495,7 +495,7 @@ impl Address {
                 self.unanswered_probes += 1;
             }
             if self.unanswered_probes == PROBES_BEFORE_ADD {
-                notices.clear((Kind::VipConflict, ""));
+                faults.clear((Kind::VipConflict, ""));
                 self.conflict = Conflict::default();
             }
             return;
@@ -504,20 +504,20 @@ impl Address {
         if self.is_new {
             self.owner = Some(mac);
         } else {
-            self.conflict.hear_claim(now, mac, notices);
+            self.conflict.hear_claim(now, mac, faults);
         }
     }
 
-    fn hear_read(&mut self, now: Now, present: bool, notices: &mut Notices) {
+    fn hear_read(&mut self, now: Now, present: bool, faults: &mut RaisedFaults) {
         // Report a change that this agent has not made, before the known state is overwritten.
         match (self.presence, present) {
             (Presence::Gone, true) => {
                 let what = "something other than vip-agent added the VIP to this node";
-                notices.alarm(now, (Kind::VipStray, ""), what);
+                faults.alarm(now, (Kind::VipStray, ""), what);
             }
             (Presence::Held, false) => {
                 let what = "the VIP expired, or something other than vip-agent removed it";
-                notices.inform(now, (Kind::VipVanished, ""), what);
+                faults.inform(now, (Kind::VipVanished, ""), what);
             }
             _ => {}
         }
@@ -538,7 +538,7 @@ impl Address {
         }
         self.read_at = Some(now.boot);
         if is_due(self.failed_at, ERROR_OVER_AFTER, now.boot) {
-            notices.clear((Kind::VipError, ""));
+            faults.clear((Kind::VipError, ""));
         }
     }
 

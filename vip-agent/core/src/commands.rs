@@ -8,7 +8,7 @@ use holdfast_status::Kind;
 
 use std::time::Duration;
 
-use super::notices::Notices;
+use super::raised_faults::RaisedFaults;
 use super::reacquire::Reacquire;
 use super::{Duty, Want};
 use crate::clock::{BootMs, Now};
@@ -77,7 +77,7 @@ impl Commands {
         now: BootMs,
         want: Want,
         is_held: bool,
-        notices: &mut Notices,
+        faults: &mut RaisedFaults,
         duties: &mut Vec<Duty>,
     ) {
         let wanted = match want {
@@ -90,14 +90,14 @@ impl Commands {
             self.command = wanted;
             self.progress = Progress::DueAt(now);
             self.failures = 0;
-            notices.clear((Kind::VipAcquireFailed, ""));
-            notices.clear((Kind::VipReleaseFailed, ""));
-            self.reacquire.reset(notices);
+            faults.clear((Kind::VipAcquireFailed, ""));
+            faults.clear((Kind::VipReleaseFailed, ""));
+            self.reacquire.reset(faults);
         }
         if want == Want::Hold
             && is_held
             && self.is_acquired()
-            && let Some(command) = self.reacquire.next(now, notices)
+            && let Some(command) = self.reacquire.next(now, faults)
         {
             self.job += 1;
             duties.push(Duty::VipCommand { job: self.job, command });
@@ -115,13 +115,13 @@ impl Commands {
     }
 
     /// Applies the result of the command with this job id.
-    pub(super) fn hear(&mut self, now: Now, job: u64, error: Option<String>, notices: &mut Notices) {
+    pub(super) fn hear(&mut self, now: Now, job: u64, error: Option<String>, faults: &mut RaisedFaults) {
         if job != self.job {
             return;
         }
         if self.progress != Progress::Running {
             // This was a `check` or a repeated `acquire`.
-            return self.reacquire.hear(now, error, notices);
+            return self.reacquire.hear(now, error, faults);
         }
         let (id, advice) = match self.command {
             VipCommand::Acquire | VipCommand::Check => (
@@ -135,7 +135,7 @@ impl Commands {
             ),
         };
         let Some(error) = error else {
-            notices.clear((id, ""));
+            faults.clear((id, ""));
             self.failure.take_if(|_| self.command == VipCommand::Acquire);
             self.progress = Progress::Over;
             self.failures = 0;
@@ -148,7 +148,7 @@ impl Commands {
             "the VIP's {name} command failed in attempt {attempt} of {}: {error}",
             self.attempts
         );
-        notices.alarm(now, (id, ""), what).advise(advice);
+        faults.alarm(now, (id, ""), what).advise(advice);
         self.progress = match self.command {
             _ if self.failures < self.attempts => Progress::DueAt(now.boot.plus(COMMAND_PAUSE)),
             VipCommand::Acquire | VipCommand::Check => {

@@ -57,7 +57,7 @@ impl Core {
 
     /// Returns each notice with its problem id and subject.
     pub fn identified_notices(&self) -> impl Iterator<Item = ((&str, &str), &Notice)> {
-        self.notices.iter().filter_map(|raised| {
+        self.raised_faults.iter().filter_map(|raised| {
             let fault = &raised.fault;
             let alarm = fault.alarm.as_ref()?;
             let notice = raised.released_form.get_or_init(|| Notice {
@@ -86,10 +86,10 @@ mod tests {
     fn the_released_notices_follow_the_raised_faults() {
         let mut core = World::new(1).core;
         let key = (Kind::UnitFailed, "pbx");
-        core.notices.alarm(at(1000), key, "first");
+        core.raised_faults.alarm(at(1000), key, "first");
         assert_eq!(core.notices()[0].what, "first");
 
-        core.notices.alarm(at(2000), key, "second").advise("Repair it.");
+        core.raised_faults.alarm(at(2000), key, "second").advise("Repair it.");
         let expected = Notice {
             what: "second".to_owned(),
             advice: "Repair it.".to_owned(),

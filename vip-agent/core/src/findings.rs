@@ -26,7 +26,7 @@ impl Core {
             faults.extend(self.faults_of_held_vips());
             faults.extend(self.pbx.is_left_alone().then(|| Finding::LeftAlone.into()));
         }
-        faults.extend(self.notices.iter().map(|raised| raised.fault.clone()));
+        faults.extend(self.raised_faults.iter().map(|raised| raised.fault.clone()));
         faults
     }
 

@@ -280,8 +280,8 @@ impl Interventions {
             (Kind::UnitRestarting, under_way.filter(|_| !is_overdue)),
         ] {
             match what.filter(|_| is_supervised) {
-                Some(what) => drop(step.notices.raise(step.now, (kind, name), what, kind.needs_action())),
-                None => step.notices.clear((kind, name)),
+                Some(what) => drop(step.faults.raise(step.now, (kind, name), what, kind.needs_action())),
+                None => step.faults.clear((kind, name)),
             }
         }
     }

@@ -33,10 +33,10 @@ mod interventions;
 mod lease;
 mod mandate;
 mod mutation;
-mod notices;
 mod orders;
 mod pbx;
 mod probes;
+mod raised_faults;
 mod reach;
 mod reacquire;
 mod record;
@@ -103,9 +103,9 @@ pub use unit::{Check, Intervention, Outcome, ProbePolicy, Seen, ServiceSeen, Sta
 
 use additional::Additional;
 use commands::Commands;
-use notices::Notices;
 use orders::OrderTracker;
 use pbx::Limits;
+use raised_faults::RaisedFaults;
 use reach::Reach;
 
 /// Items that only `vip-agent` needs. The compatibility promise excludes them.
@@ -296,7 +296,7 @@ pub struct Core {
     exit_since: Option<BootMs>,
     /// The report of the daemon's exit that has yet to be sent to the peers.
     exit_notice: Option<ExitNotice>,
-    notices: Notices,
+    raised_faults: RaisedFaults,
     last_step: BootMs,
     /// The agent was paused. Until this time, newer facts may be waiting to be read.
     catching_up_until: BootMs,
@@ -336,7 +336,7 @@ impl Core {
             is_shutting_down: false,
             exit_since: None,
             exit_notice: None,
-            notices: Notices::default(),
+            raised_faults: RaisedFaults::default(),
             last_step: now.boot,
             catching_up_until: BootMs(0),
         }
@@ -356,7 +356,7 @@ impl Core {
         self.hear(now, event);
         self.note_stopped_units();
         self.defer_sources(now.boot);
-        self.notices.forget_old(now.unix);
+        self.raised_faults.forget_old(now.unix);
         let standing = self.standing(now.boot);
         self.settle_exit(standing);
 
@@ -370,9 +370,9 @@ impl Core {
         };
         if let Some(address) = &mut self.address {
             address.duties(now, want, &mut duties);
-            address.update_alarms(now, &mut self.notices);
+            address.update_alarms(now, &mut self.raised_faults);
         }
-        self.additional.decide(now, want, &mut self.notices);
+        self.additional.decide(now, want, &mut self.raised_faults);
 
         // The `acquire` and `release` commands follow the same `want` as the VIPs, and the gate follows the lease.
         let is_held = self.vip_held();
@@ -382,7 +382,7 @@ impl Core {
             is_source_lifted: self.address.as_ref().is_some_and(Address::is_source_lifted),
         };
         self.commands
-            .duties(now.boot, want, is_held, &mut self.notices, &mut duties);
+            .duties(now.boot, want, is_held, &mut self.raised_faults, &mut duties);
         self.update_gate(now.boot, standing);
 
         // Decide about the PBX. The limits are set first, because they restrict what the goal may do to each unit.
@@ -401,7 +401,7 @@ impl Core {
         if self.reach.is_dns_silent_everywhere(now.boot) {
             self.pbx.wait_for_dns(now.boot);
         }
-        self.pbx.duties(now, goal, &mut self.notices, &mut duties);
+        self.pbx.duties(now, goal, &mut self.raised_faults, &mut duties);
 
         // The rest depends on the states of the units, so it comes after the duties that may have changed them.
         self.update_refusals(now.boot, standing);
@@ -449,19 +449,19 @@ impl Core {
     /// Raises an alarm with the reason why the machine's watchdog does not work. `None` clears the alarm.
     pub fn note_watchdog(&mut self, now: Now, trouble: Option<&str>) {
         let what = trouble.map(|trouble| format!("the watchdog does not protect this machine: {trouble}"));
-        self.notices.set_alarm(now, (Kind::WatchdogUnavailable, ""), what);
+        self.raised_faults.set_alarm(now, (Kind::WatchdogUnavailable, ""), what);
     }
 
     /// Replaces the set of units. The duties follow with the next steps. Call this only while `is_reloading` is false.
     pub fn reload(&mut self, now: Now, units: Vec<ReloadedUnit>) {
-        self.notices.clear((Kind::UnitReloadFailed, ""));
-        self.pbx.reload(now, units, &mut self.notices);
+        self.raised_faults.clear((Kind::UnitReloadFailed, ""));
+        self.pbx.reload(now, units, &mut self.raised_faults);
     }
 
     /// Raises the alarm that a reload has failed. The units stay as they are.
     pub fn refuse_reload(&mut self, now: Now, why: &str) {
         let what = format!("vip-agent did not reload its units: {why}");
-        self.notices.alarm(now, (Kind::UnitReloadFailed, ""), what);
+        self.raised_faults.alarm(now, (Kind::UnitReloadFailed, ""), what);
     }
 
     /// Returns true while units that a reload has removed or replaced are still being stopped.
@@ -613,19 +613,20 @@ impl Core {
             }
             Event::Address(event) => {
                 if matches!(event, AddressEvent::Changed { .. } | AddressEvent::Peers { .. }) {
-                    self.additional.hear(now, None, &event, lease_left, &mut self.notices);
+                    self.additional
+                        .hear(now, None, &event, lease_left, &mut self.raised_faults);
                 }
                 if let Some(address) = &mut self.address {
-                    address.hear(now, event, lease_left, &mut self.notices);
+                    address.hear(now, event, lease_left, &mut self.raised_faults);
                 }
             }
             Event::AdditionalAddress { position, event } => {
                 self.additional
-                    .hear(now, Some(position), &event, lease_left, &mut self.notices);
+                    .hear(now, Some(position), &event, lease_left, &mut self.raised_faults);
             }
             Event::Gate { works } => self.is_gated = works,
-            Event::VipCommand { job, error } => self.commands.hear(now, job, error, &mut self.notices),
-            Event::Unit { unit, job, outcome } => self.pbx.hear(now, unit, job, outcome, &mut self.notices),
+            Event::VipCommand { job, error } => self.commands.hear(now, job, error, &mut self.raised_faults),
+            Event::Unit { unit, job, outcome } => self.pbx.hear(now, unit, job, outcome, &mut self.raised_faults),
             Event::Intervened {
                 unit,
                 service,
@@ -665,7 +666,7 @@ impl Core {
 
         // Apply the register's records and the operator's orders. `holdfast clear` also ends the VIPs' past failures.
         self.pbx.hear_records(&facts);
-        let is_cleared = self.orders.hear(&facts, now, &mut self.pbx, &mut self.notices);
+        let is_cleared = self.orders.hear(&facts, now, &mut self.pbx, &mut self.raised_faults);
         if is_cleared || facts.role == Role::Active {
             self.earlier_vip_failures.clear();
         }

@@ -3,8 +3,8 @@
 //! An *order* is a command that stays in force on all nodes, such as `holdfast pbx stop` (docs/units.md, "Commands").
 //! Its *revision* rises each time the command is given, so an agent can tell which orders it has yet to carry out.
 
-use super::notices::Notices;
 use super::pbx::Pbx;
+use super::raised_faults::RaisedFaults;
 use crate::clock::Now;
 use crate::lease::{Facts, Orders};
 use holdfast_placement::Intent;
@@ -55,7 +55,7 @@ impl OrderTracker {
     }
 
     /// Applies the orders that have changed since the last facts. Returns true if there has been a `holdfast clear`.
-    pub(super) fn hear(&mut self, facts: &Facts, now: Now, pbx: &mut Pbx, notices: &mut Notices) -> bool {
+    pub(super) fn hear(&mut self, facts: &Facts, now: Now, pbx: &mut Pbx, faults: &mut RaisedFaults) -> bool {
         for (path, revision) in &facts.part_restarts {
             let known = self.parts.entry(path.clone()).or_default();
             // A restart that has to wait keeps its old revision, so the next facts try it again.
@@ -70,7 +70,7 @@ impl OrderTracker {
         let is_stopped_or_started = new.stop_revision > old.stop_revision;
         let has_maintenance_ended = old.maintenance && !new.maintenance;
         if is_cleared {
-            notices.clear_all();
+            faults.clear_all();
             pbx.clear_probes();
         }
         if is_cleared || is_restarted || is_stopped_or_started || has_maintenance_ended {

@@ -15,7 +15,7 @@ use holdfast_placement::Finding;
 use holdfast_status::internal::Fault;
 
 use super::Duty;
-use super::notices::Notices;
+use super::raised_faults::RaisedFaults;
 use super::step::Step;
 use super::track::{Context, UnitTracker};
 use super::unit::{AfterStop, Intervention, Outcome, State, UnitPolicy, UnitReport};
@@ -374,9 +374,9 @@ impl Pbx {
     }
 
     /// Appends the duties that bring each unit closer to `goal`.
-    pub fn duties(&mut self, now: Now, goal: Goal, notices: &mut Notices, duties: &mut Vec<Duty>) {
+    pub fn duties(&mut self, now: Now, goal: Goal, faults: &mut RaisedFaults, duties: &mut Vec<Duty>) {
         self.goal = goal;
-        let step = &mut Step { now, notices, duties };
+        let step = &mut Step { now, faults, duties };
 
         // Retire first. The units below wait for the retiring ones, and can then go ahead in the same step.
         self.retire(step);
@@ -395,14 +395,14 @@ impl Pbx {
     }
 
     /// Passes the outcome of a job to the unit with this id.
-    pub fn hear(&mut self, now: Now, id: usize, job: u64, outcome: Outcome, notices: &mut Notices) {
+    pub fn hear(&mut self, now: Now, id: usize, job: u64, outcome: Outcome, faults: &mut RaisedFaults) {
         if let Some(unit) = self
             .units
             .iter_mut()
             .chain(&mut self.retiring)
             .find(|unit| unit.id == id)
         {
-            unit.hear(now, job, outcome, notices);
+            unit.hear(now, job, outcome, faults);
         }
     }
 

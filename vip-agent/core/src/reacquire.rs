@@ -18,7 +18,7 @@ use holdfast_status::Kind;
 
 use crate::VipCommand;
 use crate::clock::{BootMs, Now};
-use crate::notices::Notices;
+use crate::raised_faults::RaisedFaults;
 
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// The pause after an `acquire` before it is checked or repeated. An API may answer before it has moved the VIP.
@@ -77,18 +77,18 @@ impl Reacquire {
         self.command_timeout = commands.timeout;
     }
 
-    pub(super) fn reset(&mut self, notices: &mut Notices) {
+    pub(super) fn reset(&mut self, faults: &mut RaisedFaults) {
         *self = Self {
             has_acquire: self.has_acquire,
             has_check: self.has_check,
             command_timeout: self.command_timeout,
             ..Self::default()
         };
-        notices.clear((Kind::VipElsewhere, ""));
+        faults.clear((Kind::VipElsewhere, ""));
     }
 
     /// Returns the command to begin now. Call this only while the address is acquired and the lease lasts.
-    pub(super) fn next(&mut self, now: BootMs, notices: &mut Notices) -> Option<VipCommand> {
+    pub(super) fn next(&mut self, now: BootMs, faults: &mut RaisedFaults) -> Option<VipCommand> {
         if self.running.is_some() || !self.has_acquire {
             return None;
         }
@@ -98,7 +98,7 @@ impl Reacquire {
         } else if self.lost_at.take_if(|at| now.since(*at) >= RESET_PAUSE_AFTER).is_some() {
             self.repeats = 0;
             self.repeat_at = None;
-            notices.clear((Kind::VipAcquireFailed, ""));
+            faults.clear((Kind::VipAcquireFailed, ""));
         }
         if is_lost && self.evidence.has_quorum && self.repeat_at.is_none_or(|at| now >= at) {
             self.running = self.prepare(now).then_some(VipCommand::Acquire);
@@ -144,14 +144,14 @@ impl Reacquire {
             .is_some_and(|watch| watch.is_silent == Some(true) && now.since(watch.since) < self.watch_lasts())
     }
 
-    pub(super) fn hear(&mut self, now: Now, error: Option<String>, notices: &mut Notices) {
+    pub(super) fn hear(&mut self, now: Now, error: Option<String>, faults: &mut RaisedFaults) {
         match self.running.take() {
             Some(VipCommand::Check) => {
                 self.has_check_failed = error.is_some();
                 self.check_at = Some(now.boot.plus(CHECK_EVERY));
                 let what = error
                     .map(|why| format!("the VIP may lead to another machine, because its check command failed: {why}"));
-                notices.set_alarm(now, (Kind::VipElsewhere, ""), what);
+                faults.set_alarm(now, (Kind::VipElsewhere, ""), what);
             }
             Some(_) => {
                 self.watch = None;
@@ -166,7 +166,7 @@ impl Reacquire {
                 let what = error.map(|why| {
                     format!("the VIP seems to have gone elsewhere, and repeating its acquire command failed: {why}")
                 });
-                notices.set_alarm(now, (Kind::VipAcquireFailed, ""), what);
+                faults.set_alarm(now, (Kind::VipAcquireFailed, ""), what);
             }
             None => {}
         }
@@ -190,7 +190,7 @@ mod tests {
         #[test]
         fn a_lost_address_returns_with_few_requests_and_only_with_a_quorum(has_check: bool, periods: [(bool, bool, bool); 8]) {
             let mut machine = Reacquire { has_acquire: true, has_check, command_timeout: FIRST_PAUSE, ..Reacquire::default() };
-            let (mut notices, mut is_here, mut now) = (Notices::default(), true, 0);
+            let (mut faults, mut is_here, mut now) = (RaisedFaults::default(), true, 0);
             for (is_taken, api_works, has_quorum) in periods {
                 is_here &= !is_taken;
                 let (was_here, mut requests) = (is_here, 0);
@@ -202,18 +202,18 @@ mod tests {
                     let is_source_lifted = machine.lifts_source(BootMs(now));
                     prop_assert!(!is_source_lifted || !is_here);
                     machine.evidence = Evidence { has_quorum, probes_fail: !is_here && !has_check, is_source_lifted };
-                    let Some(command) = machine.next(BootMs(now), &mut notices) else { continue };
-                    prop_assert_eq!(machine.next(BootMs(now), &mut notices), None);
+                    let Some(command) = machine.next(BootMs(now), &mut faults) else { continue };
+                    prop_assert_eq!(machine.next(BootMs(now), &mut faults), None);
                     if command == VipCommand::Acquire {
                         (requests, is_here) = (requests + 1, api_works && is_source_lifted);
                     }
-                    machine.hear(at(now), (!is_here).then(String::new), &mut notices);
+                    machine.hear(at(now), (!is_here).then(String::new), &mut faults);
                 }
                 let may_repeat = !was_here && has_quorum;
                 prop_assert_eq!((requests > 0, is_here), (may_repeat, was_here || (has_quorum && api_works)));
                 prop_assert!(requests <= 8 && (is_here || !machine.may_repair(BootMs(now))));
                 if has_check || has_quorum {
-                    prop_assert_eq!(notices.iter().count() == 0, is_here);
+                    prop_assert_eq!(faults.iter().count() == 0, is_here);
                 }
             }
         }

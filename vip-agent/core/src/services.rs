@@ -522,7 +522,7 @@ impl Services {
             let path = service.path(policy);
             let what = format!("the health check of {path} takes more than {:?}", policy.health_timeout);
             let is_slow = service.seen.is_slow && service.runs();
-            step.notices
+            step.faults
                 .set_alarm(step.now, (Kind::UnitCheckSlow, &path), is_slow.then_some(what));
         }
         for service in self.by_id.values().filter(|service| !service.seen.critical) {
@@ -532,10 +532,10 @@ impl Services {
                 .as_ref()
                 .map(|why| format!("the non-critical service {path} keeps failing: {why}"));
             let advice = "It is retried with a growing delay and causes no failover. See its log (`docker logs`).";
-            let key: super::notices::Key<'_> = (Kind::UnitFailed, &path);
+            let key: super::raised_faults::Key<'_> = (Kind::UnitFailed, &path);
             match what {
                 Some(what) => step.alarm(key, what).advise(advice),
-                None => step.notices.clear(key),
+                None => step.faults.clear(key),
             }
         }
     }

@@ -71,6 +71,6 @@ impl Core {
             active => format!("Holdfast keeps it down on the active node, {active}"),
         };
         let what = format!("systemd has skipped a start of unit {unit}, because {why}");
-        self.notices.inform(now, (Kind::StartSkipped, &unit), what);
+        self.raised_faults.inform(now, (Kind::StartSkipped, &unit), what);
     }
 }

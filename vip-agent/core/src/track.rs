@@ -22,8 +22,8 @@ use std::time::Duration;
 use holdfast_placement::Finding;
 
 use super::interventions::Interventions;
-use super::notices::Notices;
 use super::probes::Probes;
+use super::raised_faults::RaisedFaults;
 use super::restarts::Restarts;
 use super::services::Services;
 use super::start_limit::StartLimit;
@@ -386,14 +386,14 @@ impl UnitTracker {
     }
 
     /// Applies the outcome of the job with this id.
-    pub(super) fn hear(&mut self, now: Now, job: u64, outcome: Outcome, notices: &mut Notices) {
+    pub(super) fn hear(&mut self, now: Now, job: u64, outcome: Outcome, faults: &mut RaisedFaults) {
         if let Outcome::Freezer(outcome) = outcome {
             self.hear_freezer(now, job, outcome);
         } else if let Some(ended) = self.job.take_if(|running| running.id == job) {
             self.hear_job(now, ended.verb, outcome);
         } else if let Some(check_job) = self.episode.pending_check.take_if(|running| running.id == job) {
             if let Some(check) = self.check_from(outcome) {
-                self.hear_answer(now, job, check, notices);
+                self.hear_answer(now, job, check, faults);
                 self.episode.answered_check_began = Some(check_job.began);
             }
         } else {
@@ -420,7 +420,7 @@ impl UnitTracker {
     }
 
     /// Applies the result of the check with this job id.
-    fn hear_answer(&mut self, now: Now, job: u64, mut check: Check, notices: &mut Notices) {
+    fn hear_answer(&mut self, now: Now, job: u64, mut check: Check, faults: &mut RaisedFaults) {
         // Note what others have done to the unit first, because a requested stop must not count as a fault below.
         self.observe_interventions(&check, now);
         self.observe_freezer(&check);
@@ -430,7 +430,7 @@ impl UnitTracker {
         }
 
         // If the program has ended since the last check, the rest of this check may describe the old process.
-        if self.hear_ends(now, &check.ends, notices) {
+        if self.hear_ends(now, &check.ends, faults) {
             return;
         }
         let is_conclusive = self.episode.is_check_conclusive;
@@ -441,7 +441,7 @@ impl UnitTracker {
         if !self.excuse_by_intervention(now, &seen) {
             // `hear_seen` counts a failed probe, and `tolerate_overload` takes that back if the unit is only
             // overloaded.
-            self.hear_seen(now, seen, notices);
+            self.hear_seen(now, seen, faults);
             self.tolerate_overload(now, has_calls, are_calls_unknown);
         }
         self.episode.was_check_conclusive = is_conclusive;
@@ -497,7 +497,7 @@ impl UnitTracker {
     }
 
     /// Moves the unit to the state that a check has found.
-    fn hear_seen(&mut self, now: Now, seen: Seen, notices: &mut Notices) {
+    fn hear_seen(&mut self, now: Now, seen: Seen, faults: &mut RaisedFaults) {
         let since = self.unclear.take().map_or(now.boot, |(since, _)| since);
         if let Seen::Unclear(why) = seen {
             // A node without a role has started nothing. If a later check finds the unit running, it is killed.
@@ -512,7 +512,7 @@ impl UnitTracker {
         }
         match self.state {
             State::Unknown | State::Stopped | State::Stopping | State::Killing if seen == Seen::NotRunning => {
-                notices.clear((Kind::UnitKillFailed, &self.policy.name));
+                faults.clear((Kind::UnitKillFailed, &self.policy.name));
                 self.enter(now, State::Stopped, "");
             }
             State::Stopping | State::Killing => {}
@@ -525,7 +525,7 @@ impl UnitTracker {
                 self.enter(now, State::Starting, "");
                 self.freezer = Freezer::Frozen;
             }
-            State::Unknown | State::Stopped if self.goal == Goal::Kill => self.found_stray(now, notices),
+            State::Unknown | State::Stopped if self.goal == Goal::Kill => self.found_stray(now, faults),
             // The unit is adopted. It may still be coming up, so it gets the time of a start.
             State::Unknown | State::Stopped => self.enter(now, State::Starting, ""),
             State::Starting | State::Healthy | State::Failed => self.hear_check(now, seen),
@@ -534,10 +534,10 @@ impl UnitTracker {
 
     /// Reports a unit that runs on a node without a role. The next step kills it, because a graceful stop needs the
     /// file system.
-    fn found_stray(&mut self, now: Now, notices: &mut Notices) {
+    fn found_stray(&mut self, now: Now, faults: &mut RaisedFaults) {
         let name = &self.policy.name;
         let what = format!("unit {name} was found running although this node is not active");
-        notices.alarm(now, (Kind::UnitStray, name), what);
+        faults.alarm(now, (Kind::UnitStray, name), what);
         self.enter(now, State::Failed, "found running although this node is not active");
     }
 

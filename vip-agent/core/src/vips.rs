@@ -197,7 +197,7 @@ impl Core {
             has_slow_start: self.pbx.has_slow_start(now.boot),
             may_move: orders.intent() == holdfast_placement::Intent::Run && !orders.unconfirmed,
         };
-        self.reach.update(now, situation, &mut self.notices);
+        self.reach.update(now, situation, &mut self.raised_faults);
     }
 
     pub(super) fn addresses(&self) -> impl Iterator<Item = &Address> {

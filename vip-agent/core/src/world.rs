@@ -244,21 +244,24 @@ impl World {
     }
 
     pub(super) fn has_alarm(&self, words: &str) -> bool {
-        let mut all = self.core.notices.iter();
+        let mut all = self.core.raised_faults.iter();
         all.any(|raised| raised.needs_action() && raised.fault.what.contains(words))
     }
 
     /// Returns the text of each alarm and event.
     pub(super) fn fault_texts(&self) -> Vec<&str> {
         self.core
-            .notices
+            .raised_faults
             .iter()
             .map(|raised| raised.fault.what.as_str())
             .collect()
     }
 
     pub(super) fn reports(&self, id: &str) -> bool {
-        self.core.notices.iter().any(|raised| raised.fault.kind.id() == id)
+        self.core
+            .raised_faults
+            .iter()
+            .any(|raised| raised.fault.kind.id() == id)
     }
 
     pub(super) fn take(&mut self) -> Vec<Duty> {

@@ -7,7 +7,7 @@ use holdfast_status::Kind;
 use std::time::Duration;
 
 use crate::clock::{BootMs, Now};
-use crate::notices::Notices;
+use crate::raised_faults::RaisedFaults;
 
 /// The pause between defensive announcements doubles from here, so that a single claim is corrected at once.
 const DEFEND_INTERVAL_FIRST: Duration = Duration::from_secs(1);
@@ -29,21 +29,21 @@ pub(super) struct Conflict {
 }
 
 impl Conflict {
-    pub(super) fn hear_claim(&mut self, now: Now, mac: String, notices: &mut Notices) {
+    pub(super) fn hear_claim(&mut self, now: Now, mac: String, faults: &mut RaisedFaults) {
         let what = format!("another host, with the MAC address {mac}, is using the VIP");
         let advice = "Phones may reach that host instead of the PBX. Find it in the switch's MAC table and remove the \
                       address from it. The active node keeps announcing the VIP.";
-        notices.alarm(now, (Kind::VipConflict, ""), what).advise(advice);
+        faults.alarm(now, (Kind::VipConflict, ""), what).advise(advice);
         self.claim = Some((mac, now.boot));
         self.needs_defence = true;
     }
 
     /// Turns the alarm into an event about the past once the other host has been silent for long enough.
-    pub(super) fn expire(&mut self, now: Now, notices: &mut Notices) {
+    pub(super) fn expire(&mut self, now: Now, faults: &mut RaisedFaults) {
         if let Some((mac, _)) = self.claim.take_if(|(_, at)| now.boot.since(*at) >= OVER_AFTER) {
             let what = format!("another host, with the MAC address {mac}, used the VIP and has stopped");
             let advice = "Make sure that the VIP is outside every DHCP range and is configured on no other host.";
-            notices.inform(now, (Kind::VipConflict, ""), what).advise(advice);
+            faults.inform(now, (Kind::VipConflict, ""), what).advise(advice);
             self.interval = Duration::ZERO;
         }
     }

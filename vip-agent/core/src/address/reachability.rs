@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::witness::Witness;
 use crate::clock::{BootMs, Now};
-use crate::notices::Notices;
+use crate::raised_faults::RaisedFaults;
 
 /// A problem with the routes counts after this time. They are briefly incomplete while a network manager applies its
 /// configuration.
@@ -159,7 +159,7 @@ impl Reachability {
     }
 
     /// Decides which fault counts now, and raises or clears the alarms.
-    pub(super) fn update(&mut self, now: Now, notices: &mut Notices) {
+    pub(super) fn update(&mut self, now: Now, faults: &mut RaisedFaults) {
         if !self.has_link {
             self.witness.suspend();
         }
@@ -173,24 +173,24 @@ impl Reachability {
         // A missing link explains every other fault.
         let fault = routing.map(|(fault, _)| fault.clone()).or(unanswered);
         self.fault = fault.filter(|_| self.has_link);
-        self.update_alarms(now, notices);
+        self.update_alarms(now, faults);
     }
 
-    fn update_alarms(&self, now: Now, notices: &mut Notices) {
-        notices.set_alarm(now, (Kind::VipLinkDown, ""), self.link_problem());
+    fn update_alarms(&self, now: Now, faults: &mut RaisedFaults) {
+        faults.set_alarm(now, (Kind::VipLinkDown, ""), self.link_problem());
         let missing = self.interface_problem().map(str::to_owned);
-        notices.set_alarm(now, (Kind::VipNoInterface, ""), missing);
-        notices.set_alarm(now, (Kind::VipNetworkSilent, ""), self.silence());
+        faults.set_alarm(now, (Kind::VipNoInterface, ""), missing);
+        faults.set_alarm(now, (Kind::VipNetworkSilent, ""), self.silence());
         for id in [Kind::VipSourceError, Kind::VipNoRoute, Kind::VipUnreachable] {
             match self.fault.as_ref().filter(|fault| fault.id() == id) {
-                Some(fault) => notices.alarm(now, (id, ""), fault.what()).advise(fault.advice()),
+                Some(fault) => faults.alarm(now, (id, ""), fault.what()).advise(fault.advice()),
                 None if id == Kind::VipUnreachable && self.witness.was_never_answered() => {
                     let what = "the VIP on the active node has never answered this standby's probes";
                     let advice = "Ping the VIP from another host. Check the active node's switch port, VLAN and ARP or \
                                   ICMPv6 filters.";
-                    notices.alarm(now, (id, ""), what).advise(advice);
+                    faults.alarm(now, (id, ""), what).advise(advice);
                 }
-                None => notices.clear((id, "")),
+                None => faults.clear((id, "")),
             }
         }
     }

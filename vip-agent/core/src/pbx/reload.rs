@@ -6,7 +6,7 @@
 
 use super::{Goal, Pbx, dependencies};
 use crate::clock::Now;
-use crate::notices::Notices;
+use crate::raised_faults::RaisedFaults;
 use crate::step::Step;
 use crate::track::UnitTracker;
 use crate::unit::{AfterStop, State, UnitPolicy};
@@ -23,7 +23,7 @@ pub struct ReloadedUnit {
 
 impl Pbx {
     /// Replaces the set of units. A unit whose id stays keeps its state, and the other old units retire.
-    pub(crate) fn reload(&mut self, now: Now, units: Vec<ReloadedUnit>, notices: &mut Notices) {
+    pub(crate) fn reload(&mut self, now: Now, units: Vec<ReloadedUnit>, faults: &mut RaisedFaults) {
         let policies: Vec<UnitPolicy> = units.iter().map(|unit| unit.policy.clone()).collect();
         self.dependencies = dependencies(&policies);
         // The new settings may be what the failed unit needed.
@@ -35,7 +35,7 @@ impl Pbx {
                 Some(position) => {
                     let mut track = old.remove(position);
                     if is_changed {
-                        notices.clear_alarms_of(&policy.name);
+                        faults.clear_alarms_of(&policy.name);
                         track.reconfigure(policy, now);
                     }
                     track
@@ -63,7 +63,7 @@ impl Pbx {
     /// Forgets the retiring units that have stopped, and stops the others, the last one first.
     pub(super) fn retire(&mut self, step: &mut Step<'_>) {
         for unit in self.retiring.extract_if(.., |unit| unit.is_gone()) {
-            step.notices.clear_alarms_of(&unit.policy.name);
+            step.faults.clear_alarms_of(&unit.policy.name);
         }
         let goal = if self.goal == Goal::Run { Goal::Stop } else { self.goal };
         for (later, unit) in self.retiring.iter_mut().rev().enumerate() {

@@ -28,7 +28,7 @@ use holdfast_proto::control::{ReachCheck, ReachReport};
 pub use check::{Job, Subject};
 pub use routes::{Gateway, Route, Routes};
 
-use super::notices::Notices;
+use super::raised_faults::RaisedFaults;
 use crate::clock::{BootMs, Now};
 use audience::Audience;
 use check::{Check, EVERY, FRESH_FOR, passes, round};
@@ -239,7 +239,7 @@ impl Reach {
     }
 
     /// Begins the checks that are due, renews this node's report and applies the rules.
-    pub(super) fn update(&mut self, now: Now, situation: Situation, notices: &mut Notices) {
+    pub(super) fn update(&mut self, now: Now, situation: Situation, faults: &mut RaisedFaults) {
         let before = std::mem::replace(&mut self.situation, situation);
         let second = round(now.boot, JUDGE_EVERY);
         if self.judged_period.replace(second) == Some(second) && before == situation {
@@ -272,7 +272,7 @@ impl Reach {
         self.watch_traffic(now.boot);
         self.report.awaits_witness = self.awaits_witness(now.boot);
         let verdict = self.judge(now.boot);
-        verdict.raise(&self.verdict, now, notices);
+        verdict.raise(&self.verdict, now, faults);
         self.verdict = verdict;
     }
 

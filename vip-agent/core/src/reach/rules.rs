@@ -31,7 +31,7 @@ use holdfast_status::internal::Fault;
 use super::check::{Check, Subject};
 use super::{Position, Reach, Routes, UnitProbe, find, state};
 use crate::clock::{BootMs, Now};
-use crate::notices::Notices;
+use crate::raised_faults::RaisedFaults;
 
 /// A failure is compared with the peers' results after this time. By then they have reported one that began on all
 /// nodes at once.
@@ -76,18 +76,18 @@ impl Verdict {
     }
 
     /// Raises this verdict's alarms, and clears those that only the `earlier` verdict had.
-    pub(super) fn raise(&self, earlier: &Self, now: Now, notices: &mut Notices) {
+    pub(super) fn raise(&self, earlier: &Self, now: Now, faults: &mut RaisedFaults) {
         for old in &earlier.alarms {
             let is_still_raised = self
                 .alarms
                 .iter()
                 .any(|new| new.kind == old.kind && new.subject == old.subject);
             if !is_still_raised {
-                notices.clear((old.kind, &old.subject));
+                faults.clear((old.kind, &old.subject));
             }
         }
         for alarm in &self.alarms {
-            notices.raise(
+            faults.raise(
                 now,
                 (alarm.kind, &alarm.subject),
                 alarm.what.clone(),

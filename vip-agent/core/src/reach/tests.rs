@@ -32,7 +32,7 @@ use Fault::*;
 #[derive(Default)]
 struct Node {
     reach: Reach,
-    notices: Notices,
+    raised_faults: RaisedFaults,
     faults: Vec<Fault>,
     results: Vec<(u64, Input)>,
     clock_offset: u64,
@@ -147,7 +147,7 @@ impl Model {
             may_reacquire: false,
             may_move: !self.in_maintenance,
         };
-        node.reach.update(now, situation, &mut node.notices);
+        node.reach.update(now, situation, &mut node.raised_faults);
         for job in std::mem::take(&mut node.reach.jobs) {
             // The real checks also repeat a lost packet, so this is worse than a link with that loss.
             let passes = self.answers(index, &job) && self.below(100) >= self.loss_percent;
@@ -188,11 +188,14 @@ impl Model {
     fn reporters(&self, id: &str) -> [bool; 3] {
         self.nodes
             .each_ref()
-            .map(|node| node.notices.iter().any(|raised| raised.fault.kind.id() == id))
+            .map(|node| node.raised_faults.iter().any(|raised| raised.fault.kind.id() == id))
     }
 
     fn alarms(&self, index: usize) -> Vec<&str> {
-        let alarms = self.nodes[index].notices.iter().filter(|raised| raised.needs_action());
+        let alarms = self.nodes[index]
+            .raised_faults
+            .iter()
+            .filter(|raised| raised.needs_action());
         alarms.map(|raised| raised.fault.kind.id()).collect()
     }
 }

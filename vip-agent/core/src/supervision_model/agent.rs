@@ -7,8 +7,8 @@ use holdfast_status::Kind;
 
 use super::service::Service;
 use super::{DATABASE, PBX, PROGRAMS_ERROR, Random};
-use crate::notices::Notices;
 use crate::pbx::Limits;
+use crate::raised_faults::RaisedFaults;
 use crate::unit::observation::{Observation, ProbeFailure};
 use crate::unit::{Ends, ProbeCause};
 use crate::world::at;
@@ -46,7 +46,7 @@ pub(super) struct Node {
     /// How long the node has asked for a failover.
     pub(super) failed_ms: u64,
     pbx: Pbx,
-    notices: Notices,
+    raised_faults: RaisedFaults,
     ends: Vec<Ends>,
     tasks: Vec<Task>,
     database_down_at: u64,
@@ -64,7 +64,7 @@ impl Node {
             events: vec![BTreeSet::new(); services.len()],
             failed_ms: 0,
             pbx: Pbx::new(policies, at(0)),
-            notices: Notices::default(),
+            raised_faults: RaisedFaults::default(),
             ends: vec![Ends::default(); services.len()],
             tasks: Vec::new(),
             database_down_at: 0,
@@ -144,7 +144,8 @@ impl Node {
             ..Limits::default()
         });
         let mut duties = Vec::new();
-        self.pbx.duties(at(self.now), Goal::Run, &mut self.notices, &mut duties);
+        self.pbx
+            .duties(at(self.now), Goal::Run, &mut self.raised_faults, &mut duties);
         for duty in duties {
             let Duty::Unit { unit, job, verb } = duty else {
                 unreachable!("the PBX has only duties for its units");
@@ -161,7 +162,7 @@ impl Node {
                 stage: Stage::Begin(verb),
             });
         }
-        for fault in self.notices.iter().map(|raised| &raised.fault) {
+        for fault in self.raised_faults.iter().map(|raised| &raised.fault) {
             if fault.kind == Kind::UnitRestarted {
                 let unit = if fault.subject == "pbx" { PBX } else { DATABASE };
                 self.events[unit].insert(fault.alarm.as_ref().unwrap().since_unix_ms);
@@ -193,7 +194,8 @@ impl Node {
                 Stage::Answer(Outcome::Observed(Box::new(observation)))
             }
             Stage::Answer(outcome) => {
-                self.pbx.hear(at(self.now), unit, task.job, outcome, &mut self.notices);
+                self.pbx
+                    .hear(at(self.now), unit, task.job, outcome, &mut self.raised_faults);
                 return self.decide();
             }
         };

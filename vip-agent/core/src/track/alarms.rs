@@ -18,7 +18,7 @@ impl UnitTracker {
             .engine_down
             .as_ref()
             .map(|(_, why)| format!("the engine of unit {name} does not answer: {why}"));
-        step.notices.set_alarm(step.now, (Kind::UnitEngineDown, name), what);
+        step.faults.set_alarm(step.now, (Kind::UnitEngineDown, name), what);
 
         let history = if self.probes.has_stopped_passing() {
             "restarts did not help"
@@ -28,7 +28,7 @@ impl UnitTracker {
         let what = self.probes.suspects().next().map(|(_, why)| {
             format!("a probe of unit {name} is probably wrong, because it passes on no node and {history}: {why}")
         });
-        step.notices.set_alarm(step.now, (Kind::UnitProbeSuspect, name), what);
+        step.faults.set_alarm(step.now, (Kind::UnitProbeSuspect, name), what);
 
         let key = (Kind::UnitFailed, name.as_str());
         let exhausted = self.exhausted.clone().or_else(|| self.services.exhausted());
@@ -44,7 +44,7 @@ impl UnitTracker {
                 step.alarm(key, format!("the non-critical unit {name} keeps failing: {why}"))
                     .advise(advice);
             }
-            None => step.notices.clear(key),
+            None => step.faults.clear(key),
         }
         let key = (Kind::UnitStateUnknown, name.as_str());
         let unclear = self.unclear_for(step.now.boot, UNCLEAR_REPORTED_AFTER);
@@ -55,7 +55,7 @@ impl UnitTracker {
                 step.alarm(key, format!("the state of unit {name} cannot be determined: {why}"))
                     .advise(advice);
             }
-            None => step.notices.clear(key),
+            None => step.faults.clear(key),
         }
     }
 }

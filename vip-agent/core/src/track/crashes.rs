@@ -19,7 +19,7 @@ use super::{Context, Step, UnitTracker};
 use crate::Goal;
 use crate::clock::{BootMs, Now};
 use crate::mutation::Mutation;
-use crate::notices::Notices;
+use crate::raised_faults::RaisedFaults;
 use crate::unit::{Ends, State, Verb};
 
 /// The daemon begins a failover within this time, if a standby is better.
@@ -58,7 +58,7 @@ impl Crashes {
 impl UnitTracker {
     /// Applies rules 1 and 2 to the totals in a check. Returns true if the unit counts as starting again because its
     /// program has ended since the last check. The rest of this check may then describe the old process.
-    pub(super) fn hear_ends(&mut self, now: Now, ends: &Ends, notices: &mut Notices) -> bool {
+    pub(super) fn hear_ends(&mut self, now: Now, ends: &Ends, faults: &mut RaisedFaults) -> bool {
         let crashes = ends.crashes.saturating_sub(self.crashes.totals.crashes);
         let exits = ends.exits.saturating_sub(self.crashes.totals.exits);
         if crashes + exits == 0 {
@@ -69,9 +69,9 @@ impl UnitTracker {
             return false;
         }
         let was_starting = self.state == State::Starting || self.episode.fails_until.is_some();
-        let faults = if was_starting { crashes + exits } else { crashes };
-        if faults > 0 {
-            self.report_crash(now, faults, &ends.why, notices);
+        let failures = if was_starting { crashes + exits } else { crashes };
+        if failures > 0 {
+            self.report_crash(now, failures, &ends.why, faults);
         }
         if self.state == State::Stopped {
             return false;
@@ -82,22 +82,22 @@ impl UnitTracker {
         }
         self.detail.clone_from(&ends.why);
         self.episode.last_error = Some(ends.why.clone());
-        if faults > 0 {
-            self.crashes.uncounted += faults;
+        if failures > 0 {
+            self.crashes.uncounted += failures;
             self.crashes.first_uncounted_at.get_or_insert(now.boot);
         }
         // Of two crashes between two checks, the second has ended the start that followed the first.
-        self.crashes.has_ended_a_start |= faults > 1 || (faults > 0 && was_starting);
+        self.crashes.has_ended_a_start |= failures > 1 || (failures > 0 && was_starting);
         true
     }
 
-    pub(super) fn report_crash(&self, now: Now, times: u64, why: &str, notices: &mut Notices) {
+    pub(super) fn report_crash(&self, now: Now, times: u64, why: &str, faults: &mut RaisedFaults) {
         let name = &self.policy.name;
         let what = match times {
             1 => format!("unit {name} has crashed: {why}"),
             _ => format!("unit {name} has crashed {times} times: {why}"),
         };
-        notices.inform(now, (Kind::UnitRestarted, name), what);
+        faults.inform(now, (Kind::UnitRestarted, name), what);
     }
 
     /// Returns the time of a crash that is not counted yet. The dependencies must be checked after that.

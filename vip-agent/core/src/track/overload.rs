@@ -77,7 +77,7 @@ impl UnitTracker {
                 .is_busy
                 .then(|| format!("unit {name} is busy with its calls, so it is not restarted: {why}")),
         });
-        step.notices.set_alarm(step.now, (Kind::UnitOverloaded, name), what);
+        step.faults.set_alarm(step.now, (Kind::UnitOverloaded, name), what);
 
         let what = self.probes.counted_causes().find_map(|cause| match cause {
             ProbeCause::Kernel(why) => Some(format!(
@@ -85,6 +85,6 @@ impl UnitTracker {
             )),
             _ => None,
         });
-        step.notices.set_alarm(step.now, (Kind::UnitProbeRefused, name), what);
+        step.faults.set_alarm(step.now, (Kind::UnitProbeRefused, name), what);
     }
 }

@@ -109,7 +109,7 @@ impl UnitTracker {
             self.crashes.forget_uncounted();
             if self.has_ended() && (self.state == State::Failed || self.fault(now).is_some()) {
                 if let (State::Healthy, Some(why)) = (self.state, &self.episode.last_error) {
-                    self.report_crash(step.now, 1, why, step.notices);
+                    self.report_crash(step.now, 1, why, step.faults);
                 }
                 self.start_due = false;
                 return self.enter(step.now, State::Stopped, "");

@@ -41,13 +41,13 @@ impl RaisedFault {
 pub(super) type Key<'a> = (Kind, &'a str);
 
 #[derive(Default)]
-pub struct Notices {
+pub struct RaisedFaults {
     all: BTreeMap<(Kind, String), RaisedFault>,
     /// The additional VIP that is the subject during a call of `about`.
     vip: Option<String>,
 }
 
-impl Notices {
+impl RaisedFaults {
     /// Makes an additional VIP the subject of the faults that `work` raises and clears, and names it in their text.
     pub(super) fn about(&mut self, vip: &str, work: impl FnOnce(&mut Self)) {
         self.vip = Some(vip.to_owned());
