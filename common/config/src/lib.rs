@@ -5,7 +5,8 @@
 //! once (see `vip.rs`). `load` also checks that the TLS files exist and that the key is private.
 //!
 //! Loading does no I/O beyond reading the file and the TLS files. Other modules edit the file (`edit`), check the
-//! machine against it (`preflight`) and detach the units' binds (`binds`).
+//! machine against it (`preflight`), detach the units' binds (`binds`) and own the systemd drop-ins of the units'
+//! services (`service_files`).
 
 pub mod agent_arguments;
 pub mod atomic_file;
@@ -40,6 +41,7 @@ mod render;
 mod replacement;
 mod review;
 mod schema;
+mod service_files;
 pub mod settings;
 pub mod summary;
 mod syntax;
@@ -70,6 +72,18 @@ pub use units::{units_fingerprint, units_summary};
 #[doc(hidden)]
 pub use vip::is_routed;
 pub use vip::{ReachTarget, VIPS_MAX, renew_min_lease_limit};
+
+/// Items that only Holdfast's own crates need. The compatibility promise excludes them.
+#[doc(hidden)]
+pub mod internal {
+    /// The files that Holdfast adds to systemd's configuration for the PBX's services.
+    pub mod service_files {
+        pub use crate::service_files::{
+            DIRECTORY, ServiceFile, Template, agent_drop_in_pattern, existing, services_with_agent_drop_in,
+            sync_directory,
+        };
+    }
+}
 
 /// Reads and checks a node's configuration, with the certificate and the key that it names.
 #[expect(

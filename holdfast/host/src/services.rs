@@ -9,16 +9,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use holdfast_config::internal::service_files::{self, ServiceFile};
 use holdfast_config::{Unit, UnitControl, atomic_file};
 use holdfast_system::systemctl;
 
 use crate::escape;
-use crate::files::{SYSTEMD, entries};
+use crate::files::SYSTEMD;
 
 pub const FREEPBX: &str = "freepbx.service";
 /// The service that keeps the PBX's address on a server that has left its cluster.
 pub const ADDRESS: &str = "pbx-address.service";
-const DROP_INS: [&str; 2] = ["holdfast-binds.conf", "holdfast-freepbx.conf"];
 const END_ASTERISK: &str = "\
 # Written by Holdfast. An Asterisk that `fwconsole restart` has started outside this service must end with it.
 [Service]
@@ -116,7 +116,9 @@ pub(crate) fn take_over(units: &[Unit]) -> Result<()> {
     disable(of(units).rev())?;
     if of(units).any(|service| service == FREEPBX) {
         disable(["asterisk.service"])?;
-        write_file(&path(&format!("{FREEPBX}.d/{}", DROP_INS[1])), END_ASTERISK, 0o644)?;
+        let file = ServiceFile::freepbx_drop_in(FREEPBX);
+        file.write(END_ASTERISK)
+            .with_context(|| format!("writing {}", escape::path(file.path())))?;
         reload()?;
     }
     Ok(())
@@ -124,12 +126,9 @@ pub(crate) fn take_over(units: &[Unit]) -> Result<()> {
 
 /// Removes Holdfast's systemd drop-ins, so that the PBX's services can start on the local directories.
 pub fn remove_drop_ins() -> Result<()> {
-    for file in entries(SYSTEMD.as_ref())
-        .flat_map(|it| DROP_INS.map(|name| it.join(name)))
-        .chain(["holdfast-permit@.service", "holdfast-shutdown@.service"].map(path))
-        .filter(|it| it.exists())
-    {
-        fs::remove_file(&file).with_context(|| format!("removing {}", escape::path(&file)))?;
+    for file in service_files::existing() {
+        file.remove()
+            .with_context(|| format!("removing {}", escape::path(file.path())))?;
     }
     reload()
 }

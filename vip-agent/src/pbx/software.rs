@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use blake3::{Hash, Hasher};
+use holdfast_config::internal::service_files;
 use holdfast_config::{Config, Unit, Vip};
 use holdfast_placement::{Finding, Findings};
 use holdfast_proto::control::{DataVersion, Listener, RecordedImage, Software, TcpPorts};
@@ -225,7 +226,10 @@ async fn keep_drop_ins(drop_ins: Arc<Mutex<DropIns>>, binds: Arc<Binds>, report:
         match spawn_blocking(keep).await.unwrap_or_default() {
             Some(error) => report(vec![misconfigured(
                 format!("the PBX's services are not enabled behind their conditions: {error:#}"),
-                "Make /etc/systemd/system writable, and run `systemctl daemon-reload`.",
+                format!(
+                    "Make {} writable, and run `systemctl daemon-reload`.",
+                    service_files::DIRECTORY
+                ),
             )]),
             None => report(Vec::new()),
         }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use holdfast_config::Config;
+use holdfast_config::internal::service_files;
 use holdfast_config::preflight::files::is_linked;
 use holdfast_host::migration::{aside, binds, is_occupied, links};
 use holdfast_host::mounts;
@@ -16,10 +17,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Facts, parents};
 use crate::{escape, words};
-
-/// The shell commands that remove Holdfast's systemd drop-ins, so that the PBX's services can start on the local
-/// directories.
-const DROP_INS: &str = "rm -f /etc/systemd/system/*.d/holdfast-binds.conf; systemctl daemon-reload";
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub enum Data {
@@ -126,10 +123,13 @@ impl Data {
             .map(|directory| self.restore_command(directory))
             .collect::<Vec<_>>()
             .join("; ");
+        // The PBX's services can start on the local directories only without these drop-ins.
+        let drop_ins = service_files::agent_drop_in_pattern();
         format!(
             "To go back to the data as it was when the PBX stopped:\n  \
              1. On each node, this one first: systemctl disable --now vip-agent holdfast\n  \
-             2. On this node: holdfast procedure abort --force; {restore}; {DROP_INS}\n  \
+             2. On this node: holdfast procedure abort --force; {restore}; \
+             rm -f {drop_ins}; systemctl daemon-reload\n  \
              3. Give this server the PBX's address again, then enable and start the PBX.\n\
              See \"Rollback\" in docs/migrate.md."
         )

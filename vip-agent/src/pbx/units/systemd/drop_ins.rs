@@ -4,6 +4,8 @@
 //! The drop-in's conditions make systemd skip a start unless the replicated directories are mounted and the agent has
 //! granted a *permit* (see `permit`). A service is therefore enabled only after its drop-in is on disk and loaded, and
 //! it is disabled before the drop-in is removed.
+//!
+//! This module decides which files are needed and what they say. `service_files` knows their names, and writes them.
 
 #![expect(
     clippy::disallowed_methods,
@@ -16,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_config::atomic_file;
+use holdfast_config::internal::service_files::{self, ServiceFile, Template};
 use holdfast_system::systemctl;
 use tracing::info;
 
@@ -24,14 +26,10 @@ use super::certbot;
 use super::permit::{self, Permit};
 use crate::clock::{self, BootMs};
 
-const SYSTEMD: &str = "/etc/systemd/system";
-const DROP_IN: &str = "holdfast-binds.conf";
 /// The package's `postrm` creates this file when it disables the services for a release that cannot grant permits.
 const DOWNGRADED: &str = "/run/holdfast-downgraded";
-/// The template service that asks the agent for a permit before each start.
-const HELPER: &str = "holdfast-permit@";
-/// The template service that `SHUTDOWN_DELAY_TEXT` defines.
-const SHUTDOWN_DELAY: &str = "holdfast-shutdown@";
+/// The text of `Template::ShutdownDelay`.
+///
 /// At a shutdown, systemd stops all services at once, which would hang up the calls. This unit stops before them, and
 /// waits while the agent looks for a successor and kills the service. It tells the agent to stop, because systemd does
 /// so only after every service that follows `multi-user.target`. Those may be slow, or include the PBX.
@@ -87,29 +85,24 @@ impl DropIns {
         let heading = format!("# Written by Holdfast. The service may only start on the data in {mount:?}.\n");
         let services: Vec<_> = wanted.iter().map(|conditions| conditions.service.clone()).collect();
         if !wanted.is_empty() {
-            self.write(&Path::new(SYSTEMD).join(format!("{HELPER}.service")), &helper()?)?;
+            self.write(&ServiceFile::template(Template::Permit), &permit_template_text()?)?;
         }
         // The services that come later stop before the one with the calls. So a service is ordered only against its own
         // delay and those of the later services, which this loop collects in reverse.
         let mut delays = String::new();
         for conditions in wanted.iter().rev() {
             if conditions.restores_calls {
-                self.write(
-                    &Path::new(SYSTEMD).join(format!("{SHUTDOWN_DELAY}.service")),
-                    SHUTDOWN_DELAY_TEXT,
-                )?;
-                delays += &format!(
-                    "Wants={SHUTDOWN_DELAY}{0}\nBefore={SHUTDOWN_DELAY}{0}\n",
-                    conditions.service
-                );
+                self.write(&ServiceFile::template(Template::ShutdownDelay), SHUTDOWN_DELAY_TEXT)?;
+                let delay = Template::ShutdownDelay.instance(&conditions.service);
+                delays += &format!("Wants={delay}\nBefore={delay}\n");
             }
             self.write(
-                &drop_in(&conditions.service),
+                &ServiceFile::agent_drop_in(&conditions.service),
                 &(heading.clone() + &text(conditions, &delays)),
             )?;
         }
         for service in certbot::services().iter().filter(|service| !services.contains(service)) {
-            self.keep_certbot(&drop_in(service), mount, guards_certbot)?;
+            self.keep_certbot(&ServiceFile::agent_drop_in(service), mount, guards_certbot)?;
         }
         if self.cleaned_for.as_ref() != Some(&services) {
             self.remove_others(&heading, &services)?;
@@ -127,7 +120,7 @@ impl DropIns {
         // `Wants=` acts only at a start, and the service may be running already.
         for conditions in wanted.iter().filter(|conditions| conditions.restores_calls) {
             if !self.delayed.contains(&conditions.service) {
-                let delay = format!("{SHUTDOWN_DELAY}{}", conditions.service);
+                let delay = Template::ShutdownDelay.instance(&conditions.service);
                 systemctl::run(&["start", "--no-block", "--", &delay])?;
                 self.delayed.push(conditions.service.clone());
             }
@@ -136,44 +129,47 @@ impl DropIns {
     }
 
     /// Writes and syncs a file unless it already has this text.
-    fn write(&mut self, file: &Path, text: &str) -> Result<()> {
-        if !fs::read_to_string(file).is_ok_and(|found| found == text) {
-            fs::create_dir_all(file.with_file_name(""))
-                .and_then(|()| atomic_file::write(file, text.as_bytes(), 0o644))
-                .and_then(|()| fs::File::open(SYSTEMD)?.sync_all())
-                .with_context(|| format!("writing {}", file.display()))?;
+    fn write(&mut self, file: &ServiceFile, text: &str) -> Result<()> {
+        if !file.read().is_ok_and(|found| found == text) {
+            file.write(text)
+                .and_then(|()| service_files::sync_directory())
+                .with_context(|| format!("writing {}", file.path().display()))?;
             self.needs_reload = true;
         }
         Ok(())
     }
 
+    fn remove(&mut self, file: &ServiceFile) -> Result<()> {
+        file.remove()
+            .with_context(|| format!("removing {}", file.path().display()))?;
+        self.needs_reload = true;
+        Ok(())
+    }
+
     /// Writes a drop-in for certbot, or removes it if it is not wanted and this node has written it.
-    fn keep_certbot(&mut self, file: &Path, mount: &Path, is_wanted: bool) -> Result<()> {
+    fn keep_certbot(&mut self, file: &ServiceFile, mount: &Path, is_wanted: bool) -> Result<()> {
         let text = certbot::drop_in(mount);
         if is_wanted {
             return self.write(file, &text);
         }
-        if fs::read_to_string(file).is_ok_and(|found| found == text) {
-            fs::remove_file(file).with_context(|| format!("removing {}", file.display()))?;
-            self.needs_reload = true;
+        if file.read().is_ok_and(|found| found == text) {
+            self.remove(file)?;
         }
         Ok(())
     }
 
     /// Disables each service that has a drop-in with this heading but is not in `services`, and removes that drop-in.
     fn remove_others(&mut self, heading: &str, services: &[String]) -> Result<()> {
-        for entry in fs::read_dir(SYSTEMD)?.flatten() {
-            let service = entry.file_name().to_string_lossy().trim_end_matches(".d").to_owned();
-            let file = drop_in(&service);
-            if !services.contains(&service) && fs::read_to_string(&file).is_ok_and(|text| text.starts_with(heading)) {
+        for service in service_files::services_with_agent_drop_in()? {
+            let file = ServiceFile::agent_drop_in(&service);
+            if !services.contains(&service) && file.read().is_ok_and(|text| text.starts_with(heading)) {
                 // systemctl refuses a service that is no longer installed.
                 if systemctl::properties(&service, "LoadState")? == ["loaded"] {
                     systemctl::run(&["disable", "--no-reload", "--", &service])?;
                 } else if link(&service).is_symlink() {
                     fs::remove_file(link(&service))?;
                 }
-                fs::remove_file(&file).with_context(|| format!("removing {}", file.display()))?;
-                self.needs_reload = true;
+                self.remove(&file)?;
             }
         }
         Ok(())
@@ -204,7 +200,7 @@ fn enable(service: &str) -> Result<bool> {
         return Ok(false);
     }
     ensure!(
-        has(&drop_in(service).to_string_lossy()),
+        has(&ServiceFile::agent_drop_in(service).path().to_string_lossy()),
         "systemd has not loaded its drop-in"
     );
     match has("generated") {
@@ -222,13 +218,9 @@ fn stem(service: &str) -> &str {
     service.strip_suffix(".service").unwrap_or(service)
 }
 
-fn drop_in(service: &str) -> PathBuf {
-    Path::new(SYSTEMD).join(format!("{service}.d/{DROP_IN}"))
-}
-
 /// Returns the path of the symbolic link that enables the service.
 fn link(service: &str) -> PathBuf {
-    Path::new(SYSTEMD).join(format!("{TARGET}.wants/{service}"))
+    Path::new(service_files::DIRECTORY).join(format!("{TARGET}.wants/{service}"))
 }
 
 /// Returns the text of a drop-in, without its heading. The unit's own settings come first, so that they cannot reset
@@ -250,18 +242,19 @@ fn text(conditions: &Conditions, delays: &str) -> String {
         )
     };
     let conditions: String = [&permit].into_iter().chain(paths).map(line).collect();
+    let helper = Template::Permit.instance(service);
     // `ExecCondition=` checks the permit again. In newer versions of systemd, `Restart=` ignores conditions, and a
     // site's drop-in can also reset them all by accident.
     format!(
-        "{settings}{separator}[Unit]\nWants={HELPER}{service}\nAfter={HELPER}{service}\n{delays}{conditions}\
+        "{settings}{separator}[Unit]\nWants={helper}\nAfter={helper}\n{delays}{conditions}\
          [Service]\nExecCondition=+/usr/bin/test -e {:?}\nTimeoutStartSec={}\n",
         permit.1,
         start_limit.as_secs()
     )
 }
 
-/// Returns the text of the service `HELPER`.
-fn helper() -> Result<String> {
+/// Returns the text of `Template::Permit`.
+fn permit_template_text() -> Result<String> {
     let program = holdfast_config::version::installed_path()?
         .to_string_lossy()
         .replace('%', "%%");
