@@ -174,7 +174,7 @@ impl Helpers {
             exits: ExitReporter::new(config.clone()),
             units,
             vip_commands: CommandRunner::new(config, event_sender.clone()),
-            is_succeeded: connections::end_when_succeeded(vip_addresses(config)),
+            is_succeeded: connections::destroy_after_takeover(vip_addresses(config)),
             served_vips: connections::start(config.socket.clone(), pbx_is_up.subscribe()),
             pbx_is_up,
             cluster,

@@ -60,7 +60,7 @@ pub(crate) fn start(socket: PathBuf, pbx_is_up: watch::Receiver<bool>) -> watch:
 
 /// Destroys this node's sockets that are connected from a VIP, each time that the returned sender becomes true because
 /// another node has taken over. Their programs would otherwise wait for many minutes.
-pub(crate) fn end_when_succeeded(vips: Vec<IpAddr>) -> watch::Sender<bool> {
+pub(crate) fn destroy_after_takeover(vips: Vec<IpAddr>) -> watch::Sender<bool> {
     let (sender, mut is_succeeded) = watch::channel(false);
     tokio::spawn(async move {
         while is_succeeded.changed().await.is_ok() {

@@ -14,7 +14,7 @@ use super::ping::REPEAT_EVERY;
 use crate::address::neighbours::Neighbours;
 use crate::error::{Error, Result};
 use crate::netlink::Survey;
-use crate::pbx::probes::limited;
+use crate::pbx::probes::with_timeout;
 
 /// The packet socket for one gateway.
 struct Link {
@@ -73,7 +73,7 @@ impl Gateways {
                 what: format!("{doing}: cannot open a packet socket on its interface"),
             });
         }
-        limited(within, &doing, async { select_ok(asked).await.map(drop) }).await
+        with_timeout(within, &doing, async { select_ok(asked).await.map(drop) }).await
     }
 }
 

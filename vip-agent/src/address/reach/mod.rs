@@ -27,7 +27,7 @@ use vip_agent_core::internal::reach::{Gateway, Input, Job, Subject, UnitProbe, V
 use crate::address::arrivals::Arrivals;
 use crate::error::{Error, Result, program_of};
 use crate::netlink::{self, Netlink, RouteMemory};
-use crate::pbx::probes::{cause_of, limited, probe, shortage};
+use crate::pbx::probes::{cause_of, explain_shortage, probe, with_timeout};
 use crate::pbx::units::Environment;
 use container_source::ContainerSource;
 use gateway::Gateways;
@@ -165,10 +165,10 @@ impl Checker {
                 ProbeCause::Kernel(why) => Some(why),
                 _ => None,
             },
-            _ => shortage,
+            _ => explain_shortage,
         };
         let result = match subject {
-            Subject::NameServers => limited(within, "asking the name servers", dns::ask()).await,
+            Subject::NameServers => with_timeout(within, "asking the name servers", dns::ask()).await,
             Subject::Traffic(probe) => return self.watch_traffic(&probe, within),
             Subject::VipTraffic => return self.watch_vip(within).await,
             Subject::BgpSession => bgp::find_session().await,
@@ -185,8 +185,8 @@ impl Checker {
                 return;
             }
             Subject::Gateway(gateways) => self.gateways.ask(&gateways, within).await,
-            Subject::GatewayPing(gateway) => limited(within, "ping", ping::ping(scoped(gateway))).await,
-            Subject::Target(ReachTarget::Ping(host)) => limited(within, "ping", ping::ping((host, 0))).await,
+            Subject::GatewayPing(gateway) => with_timeout(within, "ping", ping::ping(scoped(gateway))).await,
+            Subject::Target(ReachTarget::Ping(host)) => with_timeout(within, "ping", ping::ping((host, 0))).await,
             Subject::Target(ReachTarget::Sip(target)) => probe(&Health::Sip(target), environment, within).await,
             Subject::Target(ReachTarget::Command(words)) => probe(&Health::Command(words), environment, within).await,
             Subject::LocalProbe(health) | Subject::OutsideProbe { probe: health, .. } => {

@@ -6,12 +6,12 @@ use crate::error::Error;
 
 /// Returns why this machine could not make a check. A full conntrack table drops a new TCP connection without an error,
 /// so it explains a timeout too. A refused connection, a status code and an exit code are answers.
-pub(crate) fn shortage(error: &Error) -> Option<String> {
-    shortage_with(error, full_conntrack_table())
+pub(crate) fn explain_shortage(error: &Error) -> Option<String> {
+    explain_shortage_with(error, full_conntrack_table())
 }
 
 /// `full_table` is the limit of the conntrack table, if that is full.
-fn shortage_with(error: &Error, full_table: Option<u64>) -> Option<String> {
+fn explain_shortage_with(error: &Error, full_table: Option<u64>) -> Option<String> {
     let is_silence = matches!(error, Error::NoAnswer { .. } | Error::CommandSlow { .. })
         || matches!(error.errno(), Some(libc::EPERM | libc::ENOMEM | libc::ENOBUFS));
     match full_table.filter(|_| is_silence) {
@@ -22,7 +22,7 @@ fn shortage_with(error: &Error, full_table: Option<u64>) -> Option<String> {
 
 /// Classifies the failure of a probe of this node's own PBX. No restart helps if the firewall forbids sending it.
 pub(crate) fn cause_of(error: &Error) -> ProbeCause {
-    match (error, shortage(error)) {
+    match (error, explain_shortage(error)) {
         (Error::Busy { .. }, _) => ProbeCause::Busy,
         (_, Some(why)) => ProbeCause::Kernel(why),
         (Error::Io { .. }, _) if error.errno() == Some(libc::EPERM) => ProbeCause::Kernel(error.sentence()),
@@ -53,15 +53,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_conntrack_table_excuses_a_timeout() {
-        let no_answer = crate::pbx::probes::limited(Duration::ZERO, "connecting", std::future::pending()).await;
+        let no_answer = crate::pbx::probes::with_timeout(Duration::ZERO, "connecting", std::future::pending()).await;
         let slow_command = Error::CommandSlow {
             command: "probe".to_owned(),
             after: Duration::from_secs(1),
         };
         for error in [no_answer.unwrap_err(), slow_command] {
-            let excuse = shortage_with(&error, Some(4096));
+            let excuse = explain_shortage_with(&error, Some(4096));
             assert_eq!(excuse.as_deref(), Some("the conntrack table is full with 4096 entries"));
-            assert_eq!(shortage_with(&error, None), None);
+            assert_eq!(explain_shortage_with(&error, None), None);
         }
     }
 
@@ -76,7 +76,7 @@ mod tests {
             source: io::Error::from_raw_os_error(libc::ECONNREFUSED),
         };
         for error in [exit_code, status_code, refused] {
-            assert_eq!(shortage_with(&error, Some(4096)), None, "{error}");
+            assert_eq!(explain_shortage_with(&error, Some(4096)), None, "{error}");
         }
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use holdfast_config::{Config, Health};
 
-pub(crate) use cause::{cause_of, shortage};
+pub(crate) use cause::{cause_of, explain_shortage};
 pub(crate) use command::{output_of, run};
 
 use crate::error::{Error, Result};
@@ -44,14 +44,14 @@ pub(crate) async fn probe_all(
 pub(crate) async fn probe(health: &Health, environment: &Environment, within: Duration) -> Result<()> {
     match health {
         Health::Command(words) => run(words, environment, within).await,
-        Health::Sip(target) => limited(within, &sip::describe(target), sip::options(target)).await,
-        Health::Tcp(address) => limited(within, &format!("connecting to {address}"), tcp::connect(*address)).await,
-        Health::Http(url) => limited(within, &http::describe(url), http::get(url)).await,
+        Health::Sip(target) => with_timeout(within, &sip::describe(target), sip::options(target)).await,
+        Health::Tcp(address) => with_timeout(within, &format!("connecting to {address}"), tcp::connect(*address)).await,
+        Health::Http(url) => with_timeout(within, &http::describe(url), http::get(url)).await,
     }
 }
 
 /// Runs a probe with a timeout. `doing` describes the probe in the error.
-pub(crate) async fn limited(within: Duration, doing: &str, probe: impl Future<Output = Result<()>>) -> Result<()> {
+pub(crate) async fn with_timeout(within: Duration, doing: &str, probe: impl Future<Output = Result<()>>) -> Result<()> {
     let slow = || Error::NoAnswer {
         doing: doing.to_owned(),
         after: within,
