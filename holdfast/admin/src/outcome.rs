@@ -202,7 +202,7 @@ pub fn is_healthy(agent: &AgentReport) -> bool {
 }
 
 /// Returns why Holdfast does not start a critical unit, if a stop by hand or an unfinished upgrade keeps it down.
-pub(crate) fn kept_down(agent: &AgentReport) -> Option<&str> {
+pub(crate) fn why_not_started(agent: &AgentReport) -> Option<&str> {
     let mut down = agent
         .units
         .iter()
@@ -235,7 +235,7 @@ pub(crate) fn service(cluster: &Cluster<'_>) -> State {
     };
     let unhealthy = agent.units.iter().filter(|unit| unit.state() != UnitState::Healthy);
     let units = unhealthy.map(describe).collect::<Vec<_>>().join(", ");
-    if let Some(why) = kept_down(agent).filter(|_| agent.vip_held || cluster.status.vip.is_empty()) {
+    if let Some(why) = why_not_started(agent).filter(|_| agent.vip_held || cluster.status.vip.is_empty()) {
         State::Settled(format!(
             "The PBX does not serve on {name}: {why}. See `holdfast status`."
         ))

@@ -12,22 +12,22 @@ use holdfast_beneath::RootedPath;
 use crate::Observer;
 use crate::backup::job::Job;
 use crate::backup::{Backup, Repository, Source};
-use crate::import::{Spared, copy_tree};
+use crate::import::{Exclusions, copy_tree};
 use crate::restore::{Comparison, Kind, Plan, Rules};
 
 /// Makes `into` a verified copy of `source`, except for the paths in `keep`.
 pub fn mirror(source: &Path, into: &Path, keep: &HashSet<PathBuf>, observer: &dyn Observer) -> Result<()> {
-    let spared = Spared {
+    let exclusions = Exclusions {
         paths: keep
             .iter()
             .filter_map(|path| Some(path.strip_prefix(into).ok()?.to_owned()))
             .collect(),
-        ..Spared::default()
+        ..Exclusions::default()
     };
     copy_tree(
         &RootedPath::open_root(source)?,
         &RootedPath::open_root(into)?,
-        &spared,
+        &exclusions,
         observer,
     )
 }

@@ -24,7 +24,7 @@ use rustix::fs::OFlags;
 
 #[doc(hidden)]
 pub use crate::compat::mirror;
-pub(crate) use pass::{Spared, measure};
+pub(crate) use pass::{Exclusions, measure};
 
 use crate::error::{Error, Result};
 use crate::{Observer, escape};
@@ -122,7 +122,7 @@ impl Import<'_> {
             last: self.last,
             thorough: self.thorough,
             accept: self.accept,
-            spared: &Spared::default(),
+            exclusions: &Exclusions::default(),
             others,
         };
         let (report, outcome) = pass::run(&plan, observer)?;
@@ -170,11 +170,11 @@ pub(crate) fn unmark_with_volumes(into: &Path, volumes: &[OsString]) -> Result<(
     Ok(())
 }
 
-/// Makes `into` a verified copy of `source`, except for what is spared. Both paths must have been opened as roots.
+/// Makes `into` a verified copy of `source`, except for the `exclusions`. Both paths must have been opened as roots.
 pub(crate) fn copy_tree(
     source: &RootedPath,
     into: &RootedPath,
-    spared: &Spared<'_>,
+    exclusions: &Exclusions<'_>,
     observer: &dyn Observer,
 ) -> anyhow::Result<()> {
     let plan = pass::Plan {
@@ -183,7 +183,7 @@ pub(crate) fn copy_tree(
         last: true,
         thorough: false,
         accept: false,
-        spared,
+        exclusions,
         others: &[],
     };
     let (report, outcome) = pass::run(&plan, observer)?;
@@ -202,7 +202,7 @@ pub(crate) fn copy_tree(
 pub(crate) fn copy_out(
     source: &RootedPath,
     into: &RootedPath,
-    spared: &Spared<'_>,
+    exclusions: &Exclusions<'_>,
     last: bool,
     observer: &dyn Observer,
 ) -> anyhow::Result<()> {
@@ -212,7 +212,7 @@ pub(crate) fn copy_out(
         last,
         thorough: false,
         accept: false,
-        spared,
+        exclusions,
         others: &[],
     };
     let (report, outcome) = pass::run(&plan, observer)?;

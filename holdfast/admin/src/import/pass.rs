@@ -50,7 +50,7 @@ pub(super) struct Plan<'a> {
     pub(super) thorough: bool,
     /// True if the import may finish without the files that cannot be read.
     pub(super) accept: bool,
-    pub(super) spared: &'a Spared<'a>,
+    pub(super) exclusions: &'a Exclusions<'a>,
     /// The directories that are imported together with this one.
     pub(super) others: &'a [PathBuf],
 }
@@ -60,7 +60,7 @@ pub(crate) type Removal<'a> = &'a (dyn Fn(&RootedPath) -> io::Result<()> + Sync)
 
 /// What a pass must leave alone in the target. The paths are relative to the target.
 #[derive(Default)]
-pub(crate) struct Spared<'a> {
+pub(crate) struct Exclusions<'a> {
     /// These are neither removed nor written.
     pub(crate) paths: HashSet<PathBuf>,
     /// These directories keep their owner and mode.
@@ -256,7 +256,7 @@ impl Pass<'_> {
     /// Removes a file or a tree. It fails at another file system, and at the copy of a volume that is not mounted now.
     pub(super) fn remove(&self, path: &RootedPath, there: &Metadata) -> io::Result<()> {
         if !there.is_dir() {
-            return self.plan.spared.removal.unwrap_or(&RootedPath::remove_file)(path);
+            return self.plan.exclusions.removal.unwrap_or(&RootedPath::remove_file)(path);
         }
         ensure_not_volume(path)?;
         for entry in path.entries()? {
@@ -273,7 +273,7 @@ impl Pass<'_> {
 
     /// Creates a directory, or prepares an existing one. It is closed to other users until it gets its attributes.
     fn make_directory(&self, to: &RootedPath, source: &Metadata) -> io::Result<()> {
-        if to.create_directory()? || self.plan.spared.attributes.contains(to.relative()) {
+        if to.create_directory()? || self.plan.exclusions.attributes.contains(to.relative()) {
             return Ok(());
         }
         attributes::restrict(to, source)
@@ -346,7 +346,7 @@ impl Pass<'_> {
             for (name, meta) in entries {
                 let Some(meta) = meta else { continue };
                 let (from, to) = (from.join(&name), to.join(&name));
-                if self.plan.spared.paths.contains(to.relative()) {
+                if self.plan.exclusions.paths.contains(to.relative()) {
                     continue;
                 }
                 if meta.is_dir() {
@@ -481,7 +481,7 @@ impl Pass<'_> {
         for entry in to.entries()? {
             let (name, _) = entry?;
             let path = to.join(&name);
-            if self.plan.spared.paths.contains(path.relative()) {
+            if self.plan.exclusions.paths.contains(path.relative()) {
                 continue;
             }
             let Some(there) = path.find()? else { continue };
@@ -515,7 +515,7 @@ impl Pass<'_> {
     }
 
     fn directory_attributes(&self, from: &RootedPath, to: &RootedPath) {
-        if self.has_ended() || self.plan.spared.attributes.contains(to.relative()) {
+        if self.has_ended() || self.plan.exclusions.attributes.contains(to.relative()) {
             return;
         }
         match from.metadata() {
@@ -551,7 +551,7 @@ mod tests {
             last: true,
             thorough: false,
             accept: false,
-            spared: &Spared::default(),
+            exclusions: &Exclusions::default(),
             others: &[],
         };
         for round in 0..20 {

@@ -63,7 +63,7 @@ fn fail_node(cx: &Context<'_>, active: String) -> Result<DrillResult> {
         };
     }
     let status = cx.status().unwrap_or_default();
-    if let Some(why) = kept_down(&Cluster::of(&status)).filter(|_| result.failure.is_empty()) {
+    if let Some(why) = why_not_started(&Cluster::of(&status)).filter(|_| result.failure.is_empty()) {
         result.failure = why;
     }
     cx.console.show_drill(&result);
@@ -81,7 +81,7 @@ fn has_its_ports(cluster: &Cluster<'_>) -> State {
     let Some(active) = cluster.active() else {
         return State::Stalled("no node is known to serve".to_owned());
     };
-    if cluster.in_force(Key::Stop).is_some() || kept_down(cluster).is_some() {
+    if cluster.in_force(Key::Stop).is_some() || why_not_started(cluster).is_some() {
         return State::MET;
     }
     match active.notices().find(|notice| notice.id == Kind::PortMissing) {
@@ -233,14 +233,14 @@ impl Tour {
 }
 
 /// Returns why Holdfast does not start the PBX on the active node, such as a stop by hand or an unfinished upgrade.
-fn kept_down(cluster: &Cluster<'_>) -> Option<String> {
-    crate::outcome::kept_down(cluster.active()?.agent()?).map(str::to_owned)
+fn why_not_started(cluster: &Cluster<'_>) -> Option<String> {
+    crate::outcome::why_not_started(cluster.active()?.agent()?).map(str::to_owned)
 }
 
 /// Judges whether a drill may begin: the PBX is not stopped, maintenance is off, and every node is ready.
 fn is_possible(cluster: &Cluster<'_>) -> State {
     let mut found = Vec::new();
-    if cluster.in_force(Key::Stop).is_some() || kept_down(cluster).is_some() {
+    if cluster.in_force(Key::Stop).is_some() || why_not_started(cluster).is_some() {
         found.push("a stopped PBX proves nothing, so run `holdfast pbx start` first".to_owned());
     }
     found.extend(cluster::no_maintenance(cluster).obstacle().map(str::to_owned));

@@ -19,7 +19,7 @@ use holdfast_proto::control::Classes;
 use rustix::fs::{OFlags, RenameFlags};
 
 use super::{Action, DATABASE_MARKERS, Extent, Plan, Selection, aside, is_too_long};
-use crate::import::{self, Spared};
+use crate::import::{self, Exclusions};
 use crate::{Observer, escape};
 
 /// A recorder rewrites the sizes in this part of a WAV file when the call ends.
@@ -158,7 +158,7 @@ impl Comparison<'_> {
             return Ok(live.is_some());
         }
         if !selection.is_included(path) && live.is_some_and(Metadata::is_dir) {
-            plan.passed.insert(path.to_owned());
+            plan.ancestors_of_selection.insert(path.to_owned());
         }
         let is_kept = self.plan_file(path, saved, live, scope, plan) == Some(Action::Keep);
 
@@ -281,8 +281,8 @@ impl Comparison<'_> {
     ///
     /// Returns the paths that the copy must leave alone.
     pub fn clear_way(&self, plan: &Plan, restore: &str) -> Result<HashSet<PathBuf>> {
-        let mut spared = plan.untouched.clone();
-        spared.insert(SET_ASIDE.into());
+        let mut excluded = plan.untouched.clone();
+        excluded.insert(SET_ASIDE.into());
         for path in &plan.empty {
             let created = unless_gone(aside::copy_directory(self.mount, restore, path));
             created.with_context(|| format!("setting {} aside", escape::path(path)))?;
@@ -291,7 +291,7 @@ impl Comparison<'_> {
             let live = self.mount.join(path);
             match action {
                 Action::Add => {}
-                Action::Keep => drop(spared.insert(path.clone())),
+                Action::Keep => drop(excluded.insert(path.clone())),
                 Action::Replace | Action::Delete => {
                     let moved = unless_gone(aside::move_file(self.mount, restore, &live));
                     moved.with_context(|| format!("setting {} aside", escape::path(path)))?;
@@ -300,22 +300,22 @@ impl Comparison<'_> {
                     let new = self.unused_name(path);
                     let renamed = live.rename(&self.mount.join(&new), RenameFlags::NOREPLACE);
                     renamed.with_context(|| format!("renaming {}", escape::path(path)))?;
-                    spared.insert(new);
+                    excluded.insert(new);
                 }
             }
         }
-        Ok(spared)
+        Ok(excluded)
     }
 
     /// Copies the backup into the mount. `paths` is the result of `clear_way`. A file that has appeared since then is
     /// set aside too.
     pub fn copy(&self, plan: &Plan, paths: HashSet<PathBuf>, restore: &str, observer: &dyn Observer) -> Result<()> {
-        let spared = Spared {
+        let exclusions = Exclusions {
             paths,
-            attributes: plan.passed.clone(),
+            attributes: plan.ancestors_of_selection.clone(),
             removal: Some(&|file| aside::move_file(self.mount, restore, file)),
         };
-        import::copy_tree(self.backup, self.mount, &spared, observer)
+        import::copy_tree(self.backup, self.mount, &exclusions, observer)
     }
 
     /// Returns a path of the form `NAME.before-restore-N.EXT` that neither the mount nor the backup has.

@@ -39,7 +39,7 @@ pub struct Plan {
     /// set aside.
     pub(super) empty: Vec<PathBuf>,
     /// The directories that only lead to a selected path. They keep their attributes.
-    pub(super) passed: HashSet<PathBuf>,
+    pub(super) ancestors_of_selection: HashSet<PathBuf>,
     /// The number of files that are newer than the backup, by their directory or database and by whether they stay.
     pub(super) newer: BTreeMap<(PathBuf, bool), u64>,
     pub(super) bytes_written: u64,

@@ -72,14 +72,14 @@ fn restore(mut comparison: Comparison<'_>, saved: &Files, random: &mut StdRng) {
             comparison.clear_way(&plan, "first").unwrap();
             continue;
         }
-        let spared = comparison.clear_way(&plan, "first").unwrap();
+        let excluded = comparison.clear_way(&plan, "first").unwrap();
         comparison.is_copying = true;
-        // The copy sets aside whatever is neither in the backup nor spared.
+        // The copy sets aside whatever is neither in the backup nor excluded.
         for path in read(&mount, Path::new("")).keys() {
-            let is_spared = path.ancestors().any(|path| spared.contains(path));
-            assert!(is_spared || saved.contains_key(path), "{path:?}");
+            let is_excluded = path.ancestors().any(|path| excluded.contains(path));
+            assert!(is_excluded || saved.contains_key(path), "{path:?}");
         }
-        let is_due = |path: &Path| !path.ancestors().any(|path| spared.contains(path)) && !mount.join(path).exists();
+        let is_due = |path: &Path| !path.ancestors().any(|path| excluded.contains(path)) && !mount.join(path).exists();
         for (path, content) in saved.iter().filter(|(path, _)| is_due(path)) {
             if random.random_bool(0.2) {
                 write(&mount.join(path), &"\0".repeat(content.len()), 3);

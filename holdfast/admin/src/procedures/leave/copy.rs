@@ -15,7 +15,7 @@ use holdfast_host::migration::{binds, links};
 use holdfast_host::{leaving, mounts};
 use serde::{Deserialize, Serialize};
 
-use crate::import::{self, Spared};
+use crate::import::{self, Exclusions};
 use crate::{Observer, escape, words};
 
 /// The space that must stay free on a volume, at most a tenth of it. The store may share the volume, and must not run
@@ -176,19 +176,19 @@ impl LocalCopy {
                     let own = RootedPath::open_root(&directory.join(inner))?;
                     let copy = target.join(inner);
                     holdfast_system::directories::create_like(&copy, &own.path())?;
-                    import::copy_out(&own, &copy.to_root()?, &Spared::default(), last, observer)?;
+                    import::copy_out(&own, &copy.to_root()?, &Exclusions::default(), last, observer)?;
                 }
-                let spared = Spared {
+                let exclusions = Exclusions {
                     paths: separate
                         .map(|other| self.source(other))
                         .chain(kept().map(Path::to_owned))
                         .collect(),
-                    ..Spared::default()
+                    ..Exclusions::default()
                 };
                 import::copy_out(
                     &mount.join(self.source(directory)).to_root()?,
                     &target.to_root()?,
-                    &spared,
+                    &exclusions,
                     last,
                     observer,
                 )

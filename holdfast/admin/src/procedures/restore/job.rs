@@ -209,12 +209,12 @@ impl Job {
         let mut filter = Filter::reopen(comparison.backup, &work, self.backup_unix_ms)?;
         filter.ask_cluster(&cx.socket).and_then(|()| filter.apply())?;
         let plan = comparison.plan()?;
-        let spared = comparison.clear_way(&plan, &marker.set_aside)?;
+        let excluded = comparison.clear_way(&plan, &marker.set_aside)?;
         // Record that copying has begun before the first file is copied, so that a later attempt knows it.
         marker.copying = true;
         marker.procedure = self.marker.procedure.clone();
         marker.write(mount)?;
-        comparison.copy(&plan, spared, &marker.set_aside, cx.console)?;
+        comparison.copy(&plan, excluded, &marker.set_aside, cx.console)?;
         // Removing the marker lets the PBX start, so it comes last.
         checksums::ensure_unchanged(comparison.backup)?;
         self.report_restore(cx)?;
