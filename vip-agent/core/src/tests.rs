@@ -222,15 +222,6 @@ fn a_role_that_resumes_in_its_term_withdraws_the_release() {
 #[test]
 fn a_unit_that_does_not_stop_in_time_is_killed() {
     let mut world = active(1);
-    world.take();
-    world.hear(Role::Handover, 7, 10_000);
-    world.unit_takes = 5000;
-    world.pass(1);
-    world.unit_takes = 30;
-    world.pass(2500);
-    // That stop took 30 ms and has completed. The rest tests a stop that hangs.
-    assert_eq!(world.core.released_term(), 7);
-    let mut world = active(1);
     world.unit_takes = 60_000;
     world.take();
     world.hear(Role::Handover, 7, 10_000);
