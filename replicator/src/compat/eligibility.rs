@@ -7,7 +7,7 @@ use crate::raft::released::LATE;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
 
-pub use crate::node::findings::UNAPPLIED_MAX;
+pub use crate::node::active::findings::UNAPPLIED_MAX;
 pub use crate::raft::released::{DRAINED, FAILBACK, PLANNED};
 
 /// A disk is trusted again after this long without a fault.

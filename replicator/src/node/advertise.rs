@@ -13,8 +13,8 @@
 //! `Node::update_standing` keeps current.
 
 use super::Node;
-use super::relation::Relation;
-use super::relations::PeerRecord;
+use super::history::relation::Relation;
+use super::history::relations::PeerRecord;
 use crate::raft::core::DEFAULT_PRIORITY;
 use holdfast_proto::stream::NodeState;
 use holdfast_storage::disk::Disk;

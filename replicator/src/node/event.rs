@@ -1,6 +1,6 @@
 //! The inputs and outputs of `Node::step`.
 
-use super::view::View;
+use super::status::view::View;
 use super::worker::{ApplyWork, KeysWanted, LogWork, RepairWork, Report};
 use super::{AgentFacts, CheckError, DrillError, FoundingError, ReplyTo, SwitchoverError};
 use crate::id::NodeId;

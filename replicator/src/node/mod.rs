@@ -16,71 +16,50 @@
 //! docs/glossary.md defines the terms. Points in time are milliseconds of CLOCK_BOOTTIME, unless they are said to be
 //! wall clock times.
 
+mod active;
 mod advertise;
-mod agent;
-pub(crate) mod checks;
 mod config;
-mod contest;
-mod direct_write;
-pub mod disk_health;
-mod drill;
-pub mod dropped;
+mod disk;
 pub(crate) mod election_timeout;
 #[doc(hidden)]
 #[path = "../compat/eligibility.rs"]
 pub mod eligibility;
 mod event;
-mod failover;
-mod findings;
-mod founding;
 mod history;
-mod hold;
-pub mod lag;
-pub mod last_changed;
-pub mod lineage;
-pub(crate) mod lineage_files;
-mod log_bypass;
 mod peers;
-mod promotion;
-mod publish;
 mod recipient;
-pub(crate) mod relation;
-pub(crate) mod relations;
 mod requests;
-pub mod retention;
 pub mod role;
-mod room;
 mod round;
-pub(crate) mod service;
 mod shared;
-pub(crate) mod span;
 mod start;
+mod status;
 mod stop;
-pub mod store_ids;
-mod stranded;
-mod survivor;
-pub mod switchover;
-mod switchover_driver;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tick;
-pub mod view;
 pub mod worker;
 
-pub use agent::AgentFacts;
-pub use checks::CheckError;
-#[cfg(any(test, fuzzing))]
-pub(crate) use checks::decode_result;
+pub use active::agent::AgentFacts;
+pub use active::drill::DrillError;
+pub use active::switchover;
+pub use active::switchover_driver::SwitchoverError;
 pub use config::{Config, Limits};
-pub use direct_write::DirectWrite;
-pub use drill::DrillError;
+pub use disk::{disk_health, retention};
 pub use event::{Action, Actions, Command, Event, FEATURES, Handshake, Observation, PeerEvent, Phase};
-pub use founding::FoundingError;
+pub use history::founding::FoundingError;
+pub use history::{lineage, store_ids};
+pub(crate) use history::{lineage_files, relation, service, span};
 pub use recipient::{Recipient, ReplyTo};
+pub(crate) use requests::checks;
+pub use requests::checks::CheckError;
+#[cfg(any(test, fuzzing))]
+pub(crate) use requests::checks::decode_result;
+pub use requests::direct_write::DirectWrite;
 pub use shared::Shared;
 pub use start::Started;
+pub use status::{dropped, lag, last_changed, view};
 pub use stop::{Shutdown, Stopped};
-pub use switchover_driver::SwitchoverError;
 
 use crate::id::NodeId;
 use crate::raft::core::Core;
@@ -113,7 +92,7 @@ pub struct Node<D: Disk, M: Meta> {
     /// Batches the committed entries for the apply worker.
     apply_buffer: ApplyBuffer,
     store_ids: store_ids::StoreIds,
-    own_store: history::OwnStore,
+    own_store: history::standing::OwnStore,
     /// True while an operator's confirmation that empty nodes may create a file system is in force (see `founding`).
     founding_confirmed: bool,
     /// The bytes of the log that entries may use. The rest is kept for votes.
@@ -138,7 +117,7 @@ pub struct Node<D: Disk, M: Meta> {
     vip_not_before_ms: u64,
     /// When another node was last heard as the leader. A failover to this node begins there.
     previous_leader_heard_ms: u64,
-    switchover: Option<switchover_driver::Running>,
+    switchover: Option<active::switchover_driver::Running>,
     /// A failover drill drops all messages to and from the peers until this time.
     isolated_until_ms: u64,
     /// True once the root directory is in the store or in a committed entry.
@@ -148,9 +127,9 @@ pub struct Node<D: Disk, M: Meta> {
 
     /// The last report of this node's vip-agent.
     agent: AgentFacts,
-    observed: findings::Observed,
-    moves: failover::Moves,
-    stall: hold::Stall,
+    observed: active::findings::Observed,
+    moves: active::failover::Moves,
+    stall: active::hold::Stall,
     /// When this node last served the phones. A switchover reports the time without service from then on.
     served_ms: u64,
     /// Since when this node has had an active role without a break.
@@ -163,7 +142,7 @@ pub struct Node<D: Disk, M: Meta> {
     /// The latest measurement of the store's free space.
     probe: worker::Probe,
     /// What `update_room` has last computed from `probe`. It is `None` until then.
-    own_space: Option<room::OwnSpace>,
+    own_space: Option<disk::room::OwnSpace>,
     /// The bytes that both this node and the standby with more space can still store.
     room: u64,
     /// Why this node cannot serve. It still keeps the log and votes, unless it is `withdrawn` as well.
@@ -176,7 +155,7 @@ pub struct Node<D: Disk, M: Meta> {
     peers: BTreeMap<u64, PeerView>,
     /// The peers whose release reads logs with bypass entries.
     upgraded: BTreeSet<NodeId>,
-    parked: requests::Parked,
+    parked: requests::commands::Parked,
     checks: checks::Checks,
 
     /// The core has output left that it did not hand out in the last round.

@@ -1,9 +1,10 @@
 //! Handles the handshakes, connections and messages of the peers. It ignores a peer whose store is not the known one
 //! (see `store_ids`), or whose data conflicts with this node's (see `history`).
 
-use super::relation::Report;
-use super::view::PeerView;
-use super::{Handshake, Node, PeerEvent, span, store_ids};
+use super::history::relation::Report;
+use super::history::{span, store_ids};
+use super::status::view::PeerView;
+use super::{Handshake, Node, PeerEvent};
 use crate::id::NodeId;
 use crate::raft::wire::PeerMessage;
 use holdfast_proto::stream::NodeState;

@@ -1,12 +1,12 @@
 //! The state that a node shares with its workers and with the rest of the daemon.
 
-use super::disk_health::DiskHealth;
-use super::dropped::Drops;
-use super::last_changed::BeforeCrash;
-use super::lineage::Lineage;
-use super::lineage_files::LineageFiles;
-use super::retention::Kept;
-use super::view::View;
+use super::disk::disk_health::DiskHealth;
+use super::disk::retention::Kept;
+use super::history::lineage::Lineage;
+use super::history::lineage_files::LineageFiles;
+use super::status::dropped::Drops;
+use super::status::last_changed::BeforeCrash;
+use super::status::view::View;
 use crate::write::epoch::RoleEpoch;
 use crate::write::fsync_cache::FsyncCache;
 use crate::write::gate::Gate;

@@ -1,14 +1,14 @@
 //! Builds a node and its workers from an open store.
 
-use super::disk_health::DiskHealth;
-use super::dropped::Drops;
-use super::findings::Observed;
-use super::last_changed::BeforeCrash;
-use super::lineage_files::LineageFiles;
-use super::retention::Kept;
+use super::active::findings::Observed;
+use super::disk::disk_health::DiskHealth;
+use super::disk::retention::Kept;
+use super::history::lineage_files::LineageFiles;
+use super::history::store_ids::StoreIds;
 use super::role::Role;
-use super::store_ids::StoreIds;
-use super::view::View;
+use super::status::dropped::Drops;
+use super::status::last_changed::BeforeCrash;
+use super::status::view::View;
 use super::worker::{ApplyWorker, CheckpointWorker, LogWorker, Reader};
 use super::{AgentFacts, Config, Node, Shared, election_timeout};
 use crate::error::ReplicaError;

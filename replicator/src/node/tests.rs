@@ -1,7 +1,7 @@
 //! Tests how one node treats peers whose stores belong to another side of a fork. The node runs on a simulated disk,
 //! without its workers.
 
-use super::store_ids::StoreIds;
+use super::history::store_ids::StoreIds;
 use super::{Config, FEATURES, Handshake, Limits, Node, PeerEvent};
 use crate::id::NodeId;
 use crate::raft::core::{Core, CoreConfig, CoreStart, Sizes};

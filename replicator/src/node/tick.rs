@@ -1,6 +1,6 @@
 //! Handles the passing of time, and the reports of the workers that do the disk I/O.
 
-use super::disk_health::{DiskTrouble, Fault};
+use super::disk::disk_health::{DiskTrouble, Fault};
 use super::worker::{Probe, Report};
 use super::{Action, Node};
 use crate::id::NodeId;

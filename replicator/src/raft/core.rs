@@ -16,27 +16,27 @@
 //!
 //! Nodes are named by their Raft ids. Points in time are milliseconds of CLOCK_BOOTTIME.
 
+mod admission;
 mod catch_up;
 mod delivery;
 mod election;
-mod facts;
-pub(crate) mod join;
 mod leader_exit;
+pub(crate) mod merge_appends;
 mod outage;
 mod output;
 mod progress;
+mod queries;
 mod relay;
-mod room;
 mod sections;
-mod sound;
 pub(crate) mod standby;
 mod step;
 mod survivor;
+mod validation;
 mod vip_gate;
 
+pub use admission::Sizes;
 pub use delivery::Stall;
 pub use leader_exit::Leadership;
-pub use room::Sizes;
 pub use standby::Unfit;
 
 use crate::raft::fingerprints::Fingerprints;

@@ -12,7 +12,7 @@
 //! docs/adr/0029-one-standby-first.md.
 
 use crate::id::NodeId;
-use crate::raft::core::join;
+use crate::raft::core::merge_appends;
 use crate::raft::fingerprints;
 use crate::raft::wire::PeerMessage;
 use holdfast_proto::stream::SyncNow;
@@ -151,7 +151,7 @@ impl Fanout {
                     && is_new
                     && previous.message.index >= lane.last_awaited
                     && fingerprints::covers(&raft.message, &previous.message)
-                    && join::extend(&mut previous.message, &mut raft.message)
+                    && merge_appends::extend(&mut previous.message, &mut raft.message)
                 {
                     previous.last_index = raft.last_index;
                     previous.message.context = raft.message.context;

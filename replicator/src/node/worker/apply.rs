@@ -3,7 +3,7 @@
 
 use super::{RepairWork, Report, repair};
 use crate::node::Shared;
-use crate::node::disk_health::Work;
+use crate::node::disk::disk_health::Work;
 use crate::write::apply_buffer::{LARGE, batch_bytes};
 use holdfast_storage::apply::{Applier, Committed};
 use holdfast_storage::disk::Disk;

@@ -3,7 +3,7 @@
 use super::Report;
 use super::log_batch::Batch;
 use crate::node::Shared;
-use crate::node::disk_health::{Stopwatch, Work};
+use crate::node::disk::disk_health::{Stopwatch, Work};
 use crate::raft::core::{Persist, Persisted};
 use crate::write::sequencer::Now;
 use holdfast_storage::disk::Disk;
@@ -121,7 +121,7 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
         self.shared.before_crash.read_before_overwrite(first, &self.log, health);
         let unix_ms = now.wall.secs.max(0).cast_unsigned() * 1000 + u64::from(now.wall.nanos / 1_000_000);
         health.watch(Work::Log, || {
-            drops.record_discarded_tail(&self.log.reader(), first, false, unix_ms)
+            drops.record_discarded_tail(&self.log.reader(), first, false, unix_ms);
         });
     }
 

@@ -4,7 +4,7 @@
 //! raft-rs delivers its output in numbered batches of the type `Ready`. Each has messages that may be sent at once, and
 //! messages that may be sent only after the batch's entries and hard state are synced.
 
-use super::join::join;
+use super::merge_appends::join;
 use super::{Core, Held, Output, Persist, STATE_EVERY_MS};
 use crate::raft::memory_log::{OldEntries, from_raft};
 use crate::raft::wire::{PeerMessage, RaftMessage, travels};

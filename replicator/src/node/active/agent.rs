@@ -1,0 +1,153 @@
+//! What a node and its vip-agent tell each other. vip-agent is the separate process that manages the virtual IP (VIP)
+//! and the units of the PBX. It sends an `AgentReport`, and gets `LeaseFacts`.
+
+use crate::node::role::Role;
+use crate::node::status::view::View;
+use holdfast_placement::{Finding, Findings, Orders};
+use holdfast_proto::control::{self as proto, AgentReport, LeaseFacts};
+
+/// The parts of vip-agent's report, and of the operator's orders, on which the active role depends.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AgentFacts {
+    pub connected: bool,
+    /// Neither the agent nor the mount keeps this node from serving.
+    pub eligible: bool,
+    /// The agent has stopped the PBX and released the virtual IP for the role of this term.
+    pub released_term: u64,
+    pub vip_held: bool,
+    /// Another host has the VIP, so the agent waits, as it would on any node.
+    pub vip_in_use: bool,
+    /// The agent manages a VIP without a gate, the packet filter that silences it when the lease ends. It therefore
+    /// needs a lease whose successor waits for the VIP to expire.
+    pub vip_ungated: bool,
+    pub units_healthy: bool,
+    /// The PBX or the virtual IP does not come up on this node.
+    pub gives_up: bool,
+    /// This node is ineligible only because the PBX failed here before.
+    pub last_resort: bool,
+    /// The mount has failed on this machine, whatever the agent reports.
+    pub cannot_mount: bool,
+    /// Set with `gives_up` when a critical unit has used up its restarts, so there is nothing more to wait for.
+    pub pbx_failed: bool,
+    /// This standby has other software than the active node, or lacks what the PBX needs. It serves only if no other
+    /// node can.
+    pub software_differs: bool,
+    /// An operator has drained this node. It gives the role away and does not take it.
+    pub drained: bool,
+    /// The revision of `holdfast pbx stop` if that is in force, and otherwise 0. The node only passes it on to its
+    /// peers.
+    pub stop_order: u64,
+    /// The sum of the units' stop timeouts, which a reload may have raised since the daemon started. 0: not reported.
+    pub units_stop_ms: u64,
+    /// The agent is being stopped, and stops the PBX.
+    pub stopping: bool,
+    /// The interface of a VIP has no carrier.
+    pub no_carrier: bool,
+    /// The agent kills the PBX instead of holding it.
+    pub ends_hold: bool,
+    /// This node's priority. 0 counts as the default, because only `Config::never_serves` keeps a node from serving.
+    pub priority: u32,
+    /// Allows a failback to a node that has been ready for this long, regardless of `orders` and `calls`.
+    pub failback_after_ms: Option<u64>,
+    /// The faults that the agent has found. An agent of an older release reports none, and the flags above count
+    /// instead.
+    pub findings: Option<Findings>,
+    /// What the daemon has found by comparing this node with the active one.
+    pub differences: Findings,
+    pub orders: Orders,
+    /// The calls in progress, if a unit counts them.
+    pub calls: Option<u64>,
+    /// Set once a node that started without a VIP and units has taken them from its file. It replaces
+    /// `Config::vip_wait_ms`, and the node then needs its agent and has a VIP.
+    #[doc(hidden)]
+    pub adopted_vip_wait_ms: Option<u64>,
+}
+
+impl AgentFacts {
+    /// Extracts the facts from a report, which is `None` while the agent is not connected. The caller adds
+    /// `software_differs` and the orders.
+    pub fn of(report: Option<&AgentReport>, can_mount: bool) -> Self {
+        let Some(report) = report else {
+            return Self {
+                eligible: can_mount,
+                cannot_mount: !can_mount,
+                ..Self::default()
+            };
+        };
+        Self {
+            connected: true,
+            eligible: report.eligible && can_mount,
+            released_term: report.released_term,
+            vip_held: report.vip_held,
+            vip_in_use: report.vip_in_use,
+            vip_ungated: !report.vip_gated,
+            units_healthy: report.units_healthy_unix_ms > 0,
+            gives_up: report.gives_up,
+            last_resort: report.last_resort && can_mount,
+            cannot_mount: !can_mount,
+            pbx_failed: report.pbx_failed,
+            stopping: report.stopping,
+            no_carrier: report.no_carrier,
+            ends_hold: report.ends_hold,
+            units_stop_ms: report.units_config.as_ref().map_or(0, |units| units.stop_timeout_ms),
+            findings: report.findings.map(Findings::from_bits),
+            calls: report.calls.as_ref().and_then(|calls| calls.count),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the findings of the agent and the daemon.
+    pub(super) fn all_findings(&self, needs_agent: bool) -> Findings {
+        let reported = match self.findings {
+            _ if !needs_agent => Findings::NONE,
+            _ if !self.connected => Findings::NONE.with(Finding::AgentMissing),
+            Some(findings) => findings,
+            None => self.findings_from_flags(),
+        };
+        reported
+            .union(self.differences)
+            .with_if(self.software_differs, Finding::OtherSoftware)
+            .with_if(self.cannot_mount, Finding::MountFailed)
+            .with_if(self.drained, Finding::Drained)
+    }
+
+    /// Derives the findings for an agent of an older release.
+    fn findings_from_flags(&self) -> Findings {
+        Findings::NONE
+            .with_if(self.pbx_failed, Finding::PbxFailed)
+            .with_if(self.gives_up && !self.pbx_failed, Finding::VipFailed)
+            .with_if(self.no_carrier, Finding::LinkDown)
+            .with_if(self.stopping, Finding::AgentStopping)
+            .with_if(!self.eligible && self.last_resort, Finding::FailedBefore)
+            .with_if(!self.eligible && !self.last_resort, Finding::NotAble)
+    }
+}
+
+impl View {
+    /// Returns what the agent must know about the role and the lease. The caller adds names and the operator's orders.
+    pub fn lease_facts(&self) -> LeaseFacts {
+        let (role, term) = match self.role {
+            Role::None => (proto::Role::Standby, self.term),
+            role => (self.reported_role(), role.term()),
+        };
+        LeaseFacts {
+            role: role.into(),
+            term,
+            // An agent of an older release has no gate and reads only the first field.
+            lease_until_ms: self.ungated_lease_until_ms,
+            gated_lease_until_ms: self.lease_until_ms,
+            vip_not_before_ms: self.vip_not_before_ms,
+            writable: self.role.accepts(),
+            // The role's deadline includes the hold, but the agent gets the two times separately.
+            grace_until_ms: match self.role {
+                Role::Suspended { grace_until_ms, .. } => grace_until_ms.saturating_sub(self.hold_ms),
+                _ => 0,
+            },
+            hold_ms: self.hold_ms,
+            boot: self.boot,
+            role_epoch: Some(self.reign.number()),
+            stalled: self.stalled,
+            ..LeaseFacts::default()
+        }
+    }
+}

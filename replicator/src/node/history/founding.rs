@@ -1,0 +1,70 @@
+//! Decides whether nodes with empty stores may create a file system, which is called *founding*
+//! (docs/adr/0044-one-history.md).
+//!
+//! 1. They do so without a confirmation only if none of them has ever known a file system.
+//! 2. Otherwise an operator must confirm it on one of them. The confirmation is only in that daemon's memory, so it is
+//!    used once, and no copy of a disk repeats it.
+//! 3. No confirmation counts while a peer that has the data is connected.
+//! 4. A node normally ignores a peer that returns with a new store (see `store_ids`), but an empty store has nothing to
+//!    protect. It accepts a peer's new store if that peer leads, or if both are empty and the confirmation is in force.
+
+use crate::id::NodeId;
+use crate::node::Node;
+use holdfast_proto::stream::NodeState;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::meta::Meta;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FoundingError {
+    #[error("this node's store is not empty")]
+    NotEmpty,
+    #[error(
+        "{0} is running and has the data. Follow \"Two nodes are lost\" in docs/troubleshooting.md there, or stop it first"
+    )]
+    DataElsewhere(String),
+    #[error("the daemon is stopping")]
+    Stopping,
+}
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    /// Returns the reason why no confirmation can count on this node, if there is one.
+    fn founding_obstacle(&self) -> Option<FoundingError> {
+        let has_data = self.peers.iter().find(|(_, peer)| peer.up && peer.has_data);
+        match has_data {
+            _ if self.core.last() > 0 => Some(FoundingError::NotEmpty),
+            Some((id, _)) => Some(FoundingError::DataElsewhere(self.name(NodeId(*id)))),
+            None => None,
+        }
+    }
+
+    /// Records the operator's confirmation (rule 2). With `dry_run`, it only checks.
+    pub(in crate::node) fn confirm_founding(&mut self, dry_run: bool) -> Result<(), FoundingError> {
+        self.founding_obstacle().map_or(Ok(()), Err)?;
+        self.founding_confirmed |= !dry_run;
+        self.advertise();
+        Ok(())
+    }
+
+    /// Applies rule 4 to the peer that has sent this state.
+    pub(in crate::node) fn accept_store_while_empty(&mut self, from: NodeId, state: &NodeState) {
+        if self.core.last() > 0 || self.own_store.history != 0 {
+            return;
+        }
+        let is_confirmed = state.founding_confirmed || self.core.is_founding_confirmed();
+        let may_found = state.last_index == 0 && self.core.may_found && is_confirmed;
+        if (may_found || state.leader == from.0) && self.store_ids.accept_shown_store(from.0, state.store) {
+            tracing::info!(
+                peer = self.name(from),
+                "this node's store is empty, so it accepts this peer's new store"
+            );
+        }
+    }
+
+    /// Applies rule 3, and discards a confirmation that no longer counts. The node calls this at each tick, and when a
+    /// peer connects.
+    pub(in crate::node) fn update_founding(&mut self) {
+        self.core.may_found = self.core.last() == 0 && self.founding_obstacle().is_none();
+        self.founding_confirmed &= self.core.may_found;
+        self.advertise();
+    }
+}
