@@ -88,7 +88,7 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
     }
 
     /// Updates the relation with the peer that has this status, which says whether their stores conflict
-    /// (`node::relation`). Returns true if this node may adopt anything from the peer.
+    /// (`node::history::relation`). Returns true if this node may adopt anything from the peer.
     pub(crate) fn may_adopt(&self, from: NodeId, status: &NodeStatus) -> bool {
         let lineage = &self.shared.lineage;
         let leader = self.id_of(&status.leader).map_or(0, |id| id.0);

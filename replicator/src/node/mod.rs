@@ -9,9 +9,17 @@
 //!
 //! This file has the state. The methods of `Node` are spread over the submodules, by subject:
 //!
-//! - The main loop: `event`, `tick`, `round`, `requests`, `peers`, `advertise`, `publish`, `start` and `stop`.
-//! - The active role: `role`, `promotion`, `findings`, `failover`, `switchover`, `switchover_driver` and `hold`.
-//! - Peers with other data: `history`, `lineage`, `relation`, `contest` and `store_ids`.
+//! - The main loop is in the files of this directory: `event`, `tick`, `round`, `peers`, `start` and `stop`.
+//!   `advertise` collects what this node tells its peers, and [`role`] has the states of the active role.
+//! - `disk` tracks the health and the free space of the disks.
+//! - `history` keeps out peers with other data.
+//! - `status` shows the node's state to the rest of the daemon.
+//! - [`worker`] does the disk I/O.
+//! - `active` takes the active role, and gives it away.
+//! - `requests` handles commands and admits file system requests.
+//!
+//! Each directory imports only from the files of this directory and from the directories above it in this list. A
+//! method of `Node` may call any other.
 //!
 //! docs/glossary.md defines the terms. Points in time are milliseconds of CLOCK_BOOTTIME, unless they are said to be
 //! wall clock times.
@@ -93,7 +101,8 @@ pub struct Node<D: Disk, M: Meta> {
     apply_buffer: ApplyBuffer,
     store_ids: store_ids::StoreIds,
     own_store: history::standing::OwnStore,
-    /// True while an operator's confirmation that empty nodes may create a file system is in force (see `founding`).
+    /// True while an operator's confirmation that empty nodes may create a file system is in force (see
+    /// `history::founding`).
     founding_confirmed: bool,
     /// The bytes of the log that entries may use. The rest is kept for votes.
     log_capacity: u64,
@@ -122,7 +131,8 @@ pub struct Node<D: Disk, M: Meta> {
     isolated_until_ms: u64,
     /// True once the root directory is in the store or in a committed entry.
     has_root: bool,
-    /// The last term in which this node has proposed to delete the record that names a lone survivor (see `survivor`).
+    /// The last term in which this node has proposed to delete the record that names a lone survivor (see
+    /// `history::survivor`).
     survivor_deletion_term: u64,
 
     /// The last report of this node's vip-agent.

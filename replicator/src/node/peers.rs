@@ -1,5 +1,5 @@
 //! Handles the handshakes, connections and messages of the peers. It ignores a peer whose store is not the known one
-//! (see `store_ids`), or whose data conflicts with this node's (see `history`).
+//! (see `history::store_ids`), or whose data conflicts with this node's (see `history::standing`).
 
 use super::history::relation::Report;
 use super::history::{span, store_ids};

@@ -2,7 +2,7 @@
 //! has a diagram.
 //!
 //! `Role::step` makes the transitions that follow from elections, the lease and time. The node makes those that follow
-//! from a mount, a fence or a switchover (see `promotion` and `switchover_driver`).
+//! from a mount, a fence or a switchover (see `active::promotion` and `active::switchover_driver`).
 //!
 //! A role belongs to a term. It survives a change of term only if this node won the new term and no other leader's
 //! entry lies in between. No other node can have served in that case.

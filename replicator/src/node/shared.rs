@@ -87,8 +87,8 @@ impl<D: Disk, M: Meta> Shared<D, M> {
         Ok(())
     }
 
-    /// Writes what the next start must know even if no peer is reachable (see `lineage_files`). The driver calls this
-    /// once a second, on a thread that may wait for the disk.
+    /// Writes what the next start must know even if no peer is reachable (see `history::lineage_files`). The driver
+    /// calls this once a second, on a thread that may wait for the disk.
     pub fn record_lineage(&self) -> Result<(), StoreError> {
         self.save_lineage(false)
     }

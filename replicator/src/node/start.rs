@@ -74,15 +74,15 @@ impl<D: Disk, M: Meta> Node<D, M> {
             hashes: opened.store.hashes.clone(),
         };
         core.set_vip_after_lease(config.vip_wait_ms);
-        // A node that has ever known a file system must not create an empty one unasked (see `founding`).
+        // A node that has ever known a file system must not create an empty one unasked (see `history::founding`).
         core.data_elsewhere = config.was_member || shared.lineage.elsewhere().is_some();
         core.grace_ms = config.grace_ms;
         core.hold_ms = config.hold_ms;
         if let Some(survivor) = survivor {
             core.start_with_survivor(survivor, shared.is_recovering(), config.vip_wait_ticks());
         }
-        // Keep the bypassed blocks that a peer may still ask for (see `log_bypass`). This must be set before the
-        // workers run.
+        // Keep the bypassed blocks that a peer may still ask for (see `disk::log_bypass`). This must be set before
+        // the workers run.
         shared.store.placements.retain_after(core.needed_after());
 
         // The rest of the daemon sees this view until the node publishes its first one.

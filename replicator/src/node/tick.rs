@@ -57,7 +57,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.core.clocks_run(slew_ppm);
         self.core.tick(now_ms);
 
-        // Fail the requests that are overdue. Their clock stands still during a hold (see `hold`).
+        // Fail the requests that are overdue. Their clock stands still during a hold (see `active::hold`).
         let deadline_clock_ms = self.shared.gate.deadline_clock_ms(now_ms);
         self.sequencer.expire(deadline_clock_ms);
         self.parked.expire(deadline_clock_ms);

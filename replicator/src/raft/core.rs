@@ -322,7 +322,7 @@ pub struct Core<O: OldEntries> {
     pub(crate) founding_confirmed: bool,
     pub(crate) stage: Stage,
     pub(crate) tip: Option<Span>,
-    /// Identifies this node's file system (see `node::lineage`). It is zero if there is none yet.
+    /// Identifies this node's file system (see `node::history::lineage`). It is zero if there is none yet.
     pub history: u64,
     /// The last index that is applied to the store.
     pub applied: u64,

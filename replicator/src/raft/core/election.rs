@@ -187,7 +187,8 @@ impl<O: OldEntries> Core<O> {
         self.permits(candidate) != Permission::No
     }
 
-    /// Returns true if a node with an empty log may lead, and so create a file system. `node::founding` has the rules.
+    /// Returns true if a node with an empty log may lead, and so create a file system. `node::history::founding` has
+    /// the rules.
     fn permits_founding(&self) -> bool {
         !self.data_elsewhere || (self.may_found && self.is_founding_confirmed())
     }

@@ -20,7 +20,7 @@ use raft::eraftpb::{Message, MessageType};
 /// after the checkpoint are read from disk, and ticks must not wait for that.
 const HAND_OUT_BYTES_MAX: usize = 1 << 20;
 /// A state message is sent whenever this many more bytes of entries are committed and durable here. The peers then need
-/// not retain copies of bypassed blocks for a node that keeps up (see `node::log_bypass`).
+/// not retain copies of bypassed blocks for a node that keeps up (see `node::disk::log_bypass`).
 const STATE_EVERY_BYTES: u64 = 2 << 20;
 
 impl<O: OldEntries> Core<O> {

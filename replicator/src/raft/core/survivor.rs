@@ -13,7 +13,7 @@
 //! 5. The leader then deletes the record with a log entry. That entry follows all that was committed on one disk, so
 //!    ordinary elections are safe once it is committed.
 //! 6. A survivor does not elect itself until its peers have had time for a handshake, nor while nodes with another
-//!    history may have a better claim to serve (see `node::contest`).
+//!    history may have a better claim to serve (see `node::history::contest`).
 
 use super::standby::state_if_present;
 use super::{Core, HERE_MS};

@@ -3,7 +3,7 @@
 //!
 //! The connecting node sends a `Hello`. The accepting node answers with its own `Hello`, or with `Refused` and a
 //! reason. Both messages describe the sender's *history* (its file system), so that two sides with different data can
-//! decide which one must *stand down*, even if they do not connect. `node::lineage` makes those decisions.
+//! decide which one must *stand down*, even if they do not connect. `node::history::lineage` makes those decisions.
 
 use super::frames::{self, Batch, invalid};
 use super::retired::retirement;
