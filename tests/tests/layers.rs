@@ -114,6 +114,46 @@ fn modules_in_cycles(root: &Path) -> Vec<String> {
     imports.keys().filter(is_in_cycle).cloned().collect()
 }
 
+/// Returns the name of a directory of `node`, and the names that `node/mod.rs` re-exports from it.
+fn names_leading_to(directory: &str, node: &Path) -> BTreeSet<String> {
+    let code = code_of(&node.join("mod.rs"));
+    let start = format!("use {directory}::");
+    code.split(';')
+        .filter_map(|statement| statement.split_once(&start))
+        .flat_map(|(_, paths)| paths.split(|c: char| !c.is_alphanumeric() && c != '_'))
+        .filter(|name| !name.is_empty())
+        .chain([directory])
+        .map(str::to_owned)
+        .collect()
+}
+
+/// All these directories add methods to `Node` or use its `Shared`, so they may import from the files of `node` itself.
+#[test]
+fn the_directories_of_the_node_have_no_import_cycles() {
+    let node = Path::new("../replicator/src/node");
+    let layers = ["disk", "history", "status", "worker", "active", "requests"];
+    let mut found = Vec::new();
+    for file in sources(node) {
+        let path = file.strip_prefix(node).unwrap();
+        let parts: Vec<_> = path.iter().map(|part| part.to_str().unwrap()).collect();
+        let [directory, _, ..] = parts[..] else { continue };
+        let position = layers.iter().position(|layer| *layer == directory);
+        let position = position.unwrap_or_else(|| panic!("add {directory} to the layers"));
+
+        let code = code_of(&file);
+        let depth = parts.len() - usize::from(path.ends_with("mod.rs"));
+        let mut imported = first_segments(&code, "crate::node::");
+        imported.extend(first_segments(&code, &"super::".repeat(depth)));
+        for higher in &layers[position + 1..] {
+            let names = names_leading_to(higher, node);
+            if imported.iter().any(|name| names.contains(name)) {
+                found.push(format!("{} imports from {higher}", file.display()));
+            }
+        }
+    }
+    assert_eq!(found, [""; 0]);
+}
+
 #[test]
 fn the_list_of_modules_in_import_cycles_only_shrinks() {
     let manifest: toml::Table = std::fs::read_to_string("../Cargo.toml").unwrap().parse().unwrap();
