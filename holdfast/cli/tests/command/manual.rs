@@ -1,6 +1,6 @@
 //! The manual and the messages: the command reference is current, links work, and the vocabulary is the glossary's.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -139,6 +139,46 @@ fn is_broken(page: &Path, link: &str) -> bool {
         page.with_file_name(file)
     };
     !link.contains("://") && (!target.exists() || !anchor.is_empty() && !anchors(&read(&target)).contains(anchor))
+}
+
+/// Returns the rows of all tables. Each row maps the title of a column to the code spans in its cell.
+fn table_rows(markdown: &str) -> Vec<HashMap<&str, Vec<&str>>> {
+    let mut rows = Vec::new();
+    for table in markdown.split("\n\n").filter(|block| block.starts_with('|')) {
+        let mut lines = table.lines();
+        let titles: Vec<_> = lines.next().unwrap().split('|').map(str::trim).collect();
+        // The second line only separates the titles from the rows.
+        for line in lines.skip(1) {
+            let spans = line.split('|').map(|cell| cell.split('`').skip(1).step_by(2).collect());
+            rows.push(titles.iter().copied().zip(spans).collect());
+        }
+    }
+    rows
+}
+
+/// Returns true if formatted Rust code defines this `function` or `Type::method` at its top level.
+fn defines(code: &str, path: &str) -> bool {
+    let (owner, name) = match path.split_once("::") {
+        Some((owner, name)) => (Some(owner), name),
+        None => (None, path),
+    };
+    let mut enclosing_impl = None;
+    for line in code.lines() {
+        if line.starts_with("impl") {
+            enclosing_impl = Some(line);
+        } else if line == "}" {
+            enclosing_impl = None;
+        }
+        let is_signature = line.contains(&format!("fn {name}(")) || line.contains(&format!("fn {name}<"));
+        let is_in_scope = match owner {
+            Some(owner) => enclosing_impl.is_some_and(|header| header.split([' ', '<']).any(|word| word == owner)),
+            None => !line.starts_with(' '),
+        };
+        if is_signature && is_in_scope {
+            return true;
+        }
+    }
+    false
 }
 
 /// Collects the string literals of Rust code, except for doc comments, lint reasons, `expect` texts and test modules.
@@ -329,6 +369,30 @@ fn every_page_and_section_that_a_message_cites_exists() {
 }
 
 #[test]
+fn every_file_and_function_in_the_reading_order_exists() {
+    let page = read(&root().join("docs/architecture.md"));
+    let (_, from_section) = page.split_once("\n## Reading order\n").unwrap();
+    let rows = table_rows(from_section.split("\n## ").next().unwrap());
+    assert!(rows.len() > 100, "the scan found only {} rows", rows.len());
+    let mut findings = Vec::new();
+    for row in rows {
+        let directory = row.get("Directory").map_or("", |spans| spans[0]);
+        let files = row.get("File").unwrap_or_else(|| &row["Files"]);
+        assert!(!files.is_empty(), "this row names no file: {row:?}");
+        for file in files {
+            let Ok(code) = fs::read_to_string(root().join(directory).join(file)) else {
+                findings.push(format!("{directory}{file} does not exist"));
+                continue;
+            };
+            let functions = row.get("Function").into_iter().flatten();
+            let missing = functions.filter(|function| !defines(&code, function));
+            findings.extend(missing.map(|function| format!("{file} does not define {function}")));
+        }
+    }
+    assert_none(&findings);
+}
+
+#[test]
 fn every_problem_id_has_a_troubleshooting_entry() {
     let page = read(&root().join("docs/troubleshooting.md"));
     let is_entry = |line: &&str| line.starts_with(['#', '|']);
@@ -400,6 +464,10 @@ fn the_checks_find_what_they_look_for() {
     let readme = root().join("README.md");
     assert!(!is_broken(&readme, "docs/operations.md#resync-a-node"));
     assert!(is_broken(&readme, "docs/operations.md#no-such-heading") && is_broken(&readme, "docs/no-such-page.md"));
+
+    let source = "fn free() {}\nimpl<T> Log<T> {\n    fn trim(&self) {}\n}\n";
+    assert!(defines(source, "free") && defines(source, "Log::trim"));
+    assert!(!defines(source, "trim") && !defines(source, "Store::trim") && !defines(source, "Log::free"));
 
     let code = r#"/// no
         #[error("a")] fn f() { g("b").expect("no"); } #[cfg(test)] mod tests { "no" } const C: &str = "c";"#;
