@@ -1,5 +1,7 @@
 //! Prepares and protects the mount point. The underlying directory is kept empty, with mode 0 and the immutable flag,
-//! so that nothing can write to it while nothing is mounted.
+//! so that nothing can write to it while nothing is mounted. Where the file system lacks that flag, root still can.
+//!
+//! `unseal` removes this protection. It is unrelated to the seal of a recording.
 
 use crate::error::MountError;
 use crate::lifecycle::connection;
@@ -118,6 +120,7 @@ fn probe(path: &Path) -> Option<Result<(), Errno>> {
     answered.recv_timeout(PROBE).ok()
 }
 
+/// Creates the directory if it is missing. Fails if the path is anything but an empty directory.
 fn refuse_full(path: &Path) -> Result<(), MountError> {
     let failed = |attempt| {
         move |source| MountError::Point {

@@ -1,4 +1,6 @@
 //! Lists a directory in cookie order. An entry keeps its cookie, so a reader that resumes sees no entry twice.
+//!
+//! A *cookie* is an entry's position in its directory. The kernel calls it the offset.
 
 use crate::backend::Backend;
 use crate::protocol::attr;
@@ -93,6 +95,7 @@ pub(crate) fn list(
     }
 }
 
+/// Returns those of the entries `.` and `..` that come after `offset`.
 fn dots(backend: &impl Backend, dir: Ino, offset: u64) -> Result<Vec<DirEntry>, Failure> {
     let mut dots = Vec::new();
     if offset < PARENT_OFFSET {
@@ -112,7 +115,8 @@ fn dots(backend: &impl Backend, dir: Ino, offset: u64) -> Result<Vec<DirEntry>, 
 }
 
 impl<B: Backend> Dispatcher<B> {
-    /// Returns the cookie at which this listing of the directory stops.
+    /// Returns the cookie at which this listing of the directory stops. The end is fixed when the listing begins, so
+    /// that a program that creates names while it reads does not meet its own new entries forever (see `listings`).
     pub(crate) fn listing_end(&self, dir: Ino, handle: FileHandle, offset: u64) -> Result<u64, Failure> {
         if offset == 0 {
             self.listings.begin(handle, self.backend.getattr(dir)?.next_cookie);

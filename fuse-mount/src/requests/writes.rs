@@ -11,8 +11,8 @@ use holdfast_storage::types::Ino;
 use std::sync::Arc;
 
 impl<B: Backend> Dispatcher<B> {
-    /// Submits the write-back of mapped pages, whose reply no program waits for. If the outcome is unknown, the file is
-    /// invalidated.
+    /// Submits the write-back of mapped pages, whose reply no program waits for. After any failure the next
+    /// `fsync` fails. Unless the failure is `Failure::Refused`, the kernel's cache of the file is also invalidated.
     pub(crate) fn write_back<R: Refuse>(
         self: &Arc<Self>,
         wait: Wait,

@@ -178,6 +178,7 @@ pub(crate) fn end(meta: &impl Meta, ino: Ino) -> Result<u64, StoreError> {
     Ok(end)
 }
 
+/// A group in the apply thread's working copy.
 struct Kept {
     group: Group,
     /// The group's encoded value in the metadata database. It is `None` if there is none, or if the current batch

@@ -1,5 +1,8 @@
 //! Answers checks. A check effect in the log names a part of the metadata or of a file, and each replica hashes that
 //! part when it applies the entry. Equal replicas therefore get the same hash, even while clients are writing.
+//!
+//! `CheckPart` describes the parts, and `meta::key` the keys. The *requester* is the node that submits the checks and
+//! compares the answers.
 
 use crate::data::blocks;
 use crate::data::sums::{self, Sum};
@@ -18,7 +21,7 @@ use crate::store::Store;
 use crate::types::{BLOCK, Ino, LogIndex, MAX_OFFSET};
 use bytes::Bytes;
 
-/// This replica's answer to one check.
+/// This replica's answer to one check, which covers one part of the metadata or of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
     /// The id of the check effect.
@@ -27,6 +30,7 @@ pub struct Part {
     pub found: Result<Found, String>,
 }
 
+/// What this replica has in one part.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
     pub hash: Vec<u8>,
@@ -37,7 +41,8 @@ pub struct Found {
     /// For metadata with a limit of at most `LISTED` keys: each key with the hash of its value.
     pub keys: Vec<(Bytes, Sum)>,
     /// For data: the checksum of each block, or `HOLE`. It is `DAMAGED` for a block that is unreadable or does not
-    /// match its stored checksum.
+    /// match its stored checksum. Here that value therefore marks any corrupt block, not only one that the glossary
+    /// calls damaged.
     pub sums: Vec<Sum>,
     /// For data: the offset of the first block after this part that is not a hole, or `NO_MORE`. It lets the requester
     /// skip holes.
@@ -47,6 +52,7 @@ pub struct Found {
 }
 
 impl Found {
+    /// Returns true if a block of this part is corrupt or unreadable.
     pub fn is_damaged(&self) -> bool {
         self.sums.contains(&sums::DAMAGED)
     }
@@ -54,6 +60,7 @@ impl Found {
 
 /// If a check asks for at most this many keys, the answer lists each key.
 pub const LISTED: u32 = 64;
+/// The value of `Found::next_data` if only holes follow.
 pub const NO_MORE: u64 = u64::MAX;
 
 /// The most bytes that are read for one part, even if the check asks for more.
@@ -69,6 +76,8 @@ pub(crate) struct Question {
 /// Answers consecutive checks in order. Each answer is passed on as soon as it is known, so that the requester can send
 /// more checks while the disk reads the rest.
 pub(crate) fn answer<D: Disk, M: Meta>(store: &Store<D, M>, questions: &[Question], answer: &mut impl FnMut(Part)) {
+    // First answer each question from the metadata database alone. For data, this gives the stored checksums, and the
+    // stretches (runs of blocks) that must be read to verify them. Each answer is paired with its number of stretches.
     let mut stretches = Vec::new();
     let as_stored = |question: &Question| {
         let before = stretches.len();
@@ -81,6 +90,8 @@ pub(crate) fn answer<D: Disk, M: Meta>(store: &Store<D, M>, questions: &[Questio
         (found, stretches.len() - before)
     };
     let as_stored: Vec<_> = questions.iter().map(as_stored).collect();
+    // Then read the stretches of all questions as one stream, which keeps the disk busy. The stream yields the corrupt
+    // blocks of each stretch in order, so each answer takes as many items as it has stretches.
     let mut wrong = stretch::verify(store, &stretches);
     for (&Question { id, index, ref part }, (mut found, count)) in questions.iter().zip(as_stored) {
         if let (&CheckPart::Data { ino, offset, .. }, Ok(found)) = (part, &mut found) {
@@ -95,6 +106,7 @@ pub(crate) fn answer<D: Disk, M: Meta>(store: &Store<D, M>, questions: &[Questio
     }
 }
 
+/// Hashes at most `limit` keys from `from` on, with their values.
 fn metadata<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], limit: u32) -> Result<Found, String> {
     let mut found = Found::default();
     if limit == 0 {
@@ -135,7 +147,7 @@ fn file(key: &[u8], value: &[u8]) -> Option<(Ino, u64)> {
     (inode.is_file() && inode.size > 0).then_some((ino, inode.size))
 }
 
-/// A list of non-empty files with their sizes.
+/// A list of non-empty files with their sizes, as `files` returns it. It is unrelated to `LISTED`.
 #[derive(Debug, Default)]
 pub struct Listed {
     pub files: Vec<(Ino, u64)>,

@@ -1,5 +1,7 @@
 //! The scrub reads everything that a running replica has stored, and finds the blocks that fail their checksum. These
 //! are only suspects, because a block that is being applied can fail too. The apply thread decides (`Applier::look`).
+//!
+//! A *group* is the checksums of 128 blocks, stored under one key. `meta::key` has the table of all keys.
 
 use crate::data::sums::{self, GROUP, GROUP_MAX, Sum};
 use crate::disk::Disk;

@@ -45,6 +45,8 @@ impl Stretch {
         self.sums.len() * BLOCK as usize
     }
 
+    /// Returns the numbers of the corrupt blocks. `read` is the data of the whole stretch, or `None` if reading it
+    /// failed.
     fn wrong_in<D: Disk, M: Meta>(&self, store: &Store<D, M>, read: Option<&[u8]>) -> Vec<u64> {
         let Some(read) = read else {
             return self.one_by_one(store);
@@ -85,6 +87,7 @@ pub(crate) fn verify<'a, D: Disk, M: Meta>(
     });
     let mut completed = disk.run(DEPTH.min(stretches.len()), reads).peekable();
     stretches.iter().zip(0..).map(move |(stretch, tag)| {
+        // A stretch whose file could not be opened has no read, so the next completed read may belong to a later one.
         let read = completed.next_if(|(read, _)| read.tag == tag);
         let read = read.filter(|(_, outcome)| outcome.is_ok());
         stretch.wrong_in(store, read.as_ref().map(|(read, _)| &read.buffer[..]))

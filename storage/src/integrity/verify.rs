@@ -1,6 +1,15 @@
-//! Checks that the metadata of a stopped replica is consistent: every name refers to an inode of the right type, every
-//! count is correct, and every value can be decoded. This always holds between two log entries, so redo must be
-//! finished first. Memory use grows only with the number of inodes that have several hard links.
+//! Checks that the metadata of a stopped replica is consistent:
+//!
+//! - Each name refers to an inode of the right type, and matches its entry in the readdir index.
+//! - The link counts and the directories' entry counts are correct, and the orphans are the inodes without links.
+//! - Inodes, directory entries, extended attributes and class assignments can be decoded.
+//! - Each key that belongs to an inode has that inode, and no group of checksums begins beyond the end of its file.
+//!
+//! The store's own values (`m` and `z` keys) are skipped, and the values of checksum and orphan keys are not decoded.
+//! `meta::key` has the table of all keys.
+//!
+//! These rules hold between two log entries, so redo must be finished first. Memory use grows only with the number of
+//! inodes that have several hard links.
 
 use crate::data::sums::GROUP;
 use crate::error::StoreError;
@@ -33,6 +42,7 @@ fn page(meta: &impl Meta, prefix: &[u8], from: &[u8]) -> Result<Vec<Pair>, Store
     Ok(pairs)
 }
 
+/// Calls `each` with every key that starts with `prefix`, and its value.
 fn each(
     meta: &impl Meta,
     prefix: &[u8],
@@ -52,7 +62,7 @@ fn each(
     }
 }
 
-/// Checks all metadata.
+/// Checks the metadata in two passes: first each inode with its directory entries, then the other keys.
 pub fn metadata(meta: &impl Meta, report: &mut impl Report) -> Result<(), StoreError> {
     let mut names = Names::default();
     each(meta, b"i", &mut |key, value| {
@@ -69,6 +79,7 @@ pub fn metadata(meta: &impl Meta, report: &mut impl Report) -> Result<(), StoreE
     each(meta, b"", &mut |key, value| belongs(meta, key, value, report))
 }
 
+/// Compares link counts with the names that were found. Files with one link are compared only in total, to save memory.
 #[derive(Default)]
 struct Names {
     /// Totals over all inodes except directories: the sum of their link counts, and the number of names found for them.
@@ -78,6 +89,7 @@ struct Names {
     several: HashMap<Ino, (u32, u32)>,
 }
 
+/// Checks one inode, and its entries if it is a directory.
 fn inode(
     meta: &impl Meta,
     key: &Bytes,
@@ -111,6 +123,7 @@ fn inode(
     directory(meta, ino, &inode, names, report)
 }
 
+/// Checks a directory's entries. Each is stored twice: by name, and by cookie in the *readdir index*.
 fn directory(
     meta: &impl Meta,
     ino: Ino,
@@ -154,6 +167,7 @@ fn directory(
             inode.entries
         ));
     }
+    // A directory is linked by its name, by its own `.`, and by the `..` of each subdirectory.
     if inode.nlink != 0 && inode.nlink != 2 + directories {
         report.wrong(format!(
             "directory {ino} has {} links and {directories} subdirectories",
@@ -165,6 +179,7 @@ fn directory(
 
 const TYPE_DIR: u32 = libc::S_IFDIR;
 
+/// Checks the inode to which a directory entry refers, and counts the name unless that inode is a directory.
 fn leads_somewhere(
     meta: &impl Meta,
     parent: Ino,
@@ -204,9 +219,10 @@ fn leads_somewhere(
     Ok(())
 }
 
-/// Checks that a key's value can be decoded, and that the inode to which the key belongs exists.
+/// Checks that the inode to which a key belongs exists, and that the value can be decoded if it is a record.
 fn belongs(meta: &impl Meta, key: &Bytes, value: &Bytes, report: &mut impl Report) -> Result<(), StoreError> {
     let kind = key.first().copied().unwrap_or_default();
+    // The first pass has checked the inodes, and the store's own values belong to no inode.
     if matches!(kind, b'i' | b'm' | b'z') {
         return Ok(());
     }

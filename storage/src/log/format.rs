@@ -7,6 +7,8 @@
 //! | `format` | the log's *description*, 64 bytes; it exists only after all segments are created and zeroed |
 //! | `NNNNNNNNNNNNNNNN.seg` | a segment in use, with its number in 16 hexadecimal digits, from 1 and without gaps |
 //! | `NNNN.free` | an unused segment, with a decimal number; it holds zeros or the data of a log with another id |
+//! | `format.new` | a description that is being written, before it is renamed to `format` |
+//! | `NNNN.free.new` | a segment that is being added, until `format` counts it (see `grow`) |
 //!
 //! **`format`**
 //!

@@ -1,5 +1,7 @@
 //! The in-memory index of the log: where each entry is on disk, and which term it has. The index keeps one small record
 //! per batch and does no I/O.
+//!
+//! `log::format` describes the segments, and the batches in which entries are written.
 
 use crate::types::{LogIndex, Term};
 use std::collections::VecDeque;

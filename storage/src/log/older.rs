@@ -1,5 +1,7 @@
 //! Reads the older segments, whose entries are all checkpointed. This node does not need them, but a lagging peer may.
 //! A start therefore skips them, and they are read later while the writer runs. The writer may reuse them meanwhile.
+//!
+//! `format` describes segments, batches and the hash chain.
 
 use super::format::{Geometry, Hash, Header};
 use super::recover::{Replay, Scanner};

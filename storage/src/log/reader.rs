@@ -1,4 +1,6 @@
 //! Reads entries back from the log, for a peer that catches up and for redo after a restart.
+//!
+//! `log::format` describes the segments, and the batches in which entries are written.
 
 use super::LogEntry;
 use super::ahead::Ahead;

@@ -1,5 +1,12 @@
-//! Opens a log: reads its segments, follows the hash chain and truncates a torn tail. Corruption in checkpointed
-//! entries is skipped. Corruption anywhere else is an error.
+//! Opens a log: reads its segments, follows the hash chain and truncates a torn tail. `format` describes
+//! segments, batches and the chain. The *torn tail* is a last batch that a crash left incomplete.
+//!
+//! What happens to a bad batch depends on where it is:
+//!
+//! - If no later batch follows it, corruption cannot be told from a torn write, and the batch is truncated. That is an
+//!   error only if the log then ends below the checkpoint, or below the commit index that the remaining batches record.
+//! - If a later batch follows, it is corrupt. The segments up to it are skipped if the remaining ones hold every entry
+//!   above the checkpoint. Otherwise the log cannot be opened.
 
 use super::bypass::{Bypass, record};
 use super::create::read_description;
@@ -32,13 +39,14 @@ pub(super) struct Cursor {
     pub(super) chain: Hash,
 }
 
+/// What the writer needs to continue an opened log.
 pub(super) struct Opened<F> {
     pub(super) geometry: Geometry,
     pub(super) held: Held<F>,
     pub(super) free: Vec<Free<F>>,
     pub(super) cursor: Cursor,
     pub(super) recovered: Recovered,
-    /// The bypasses of the entries above the checkpoint.
+    /// For the entries above the checkpoint: the blocks that are in a data file instead of the log (see `bypass`).
     pub(super) bypasses: BTreeMap<LogIndex, Bypass>,
 }
 
@@ -90,8 +98,8 @@ pub(super) fn open<D: Disk>(
         tracing::warn!(what = why, %first, "log: corruption in checkpointed entries; no data is lost, and the log now starts after them");
         format!("{why}; everything up to there is checkpointed, so the log now starts at entry {first}")
     });
-    // Truncate only after the scan has shown that no later batch follows, so that corruption is never taken for a torn
-    // tail.
+    // Truncate only after the scan has shown that no later batch follows, so that corruption in the middle of the log
+    // is not taken for a torn tail.
     let torn = truncate_torn_tail(used.make_contiguous(), &end, index.last())?;
     // A log that was never written to has no segment in use. An offset at the segment's end makes the first batch take
     // one.
@@ -269,9 +277,12 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         self.follow(replay).is_ok_and(|end| end.offset > 0)
     }
 
-    /// Returns how many segments to skip before a failed scan is retried. The segment that failed may itself be intact:
-    /// the segments before it may be stale ones that an earlier start abandoned and that have not been reused yet. The
-    /// next scan therefore starts with the failed segment, or after it if the failed scan already started there.
+    /// Returns how many segments to skip before a failed scan is retried. The next scan starts with the failed
+    /// segment, or after it if the failed scan already started there.
+    ///
+    /// The failed segment gets this second try because it may be intact and only fail to continue the segments before
+    /// it. Segments that an earlier start has skipped keep their names until the writer reuses them, so they are
+    /// scanned again although they are not part of the log.
     fn segments_to_skip(&self) -> usize {
         self.failed_segment.max(1)
     }
@@ -493,6 +504,7 @@ pub(super) struct Replay {
     pub(super) chain: Hash,
     /// The bypasses of the entries above `checkpoint`.
     bypasses: BTreeMap<LogIndex, Bypass>,
+    /// The default is the highest index, so that no bypasses are collected when `older` reads checkpointed segments.
     checkpoint: LogIndex,
 }
 

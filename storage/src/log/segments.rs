@@ -1,4 +1,6 @@
 //! The files of the log: their names, and which of them are in use.
+//!
+//! `log::format` describes the segments, and the batches in which entries are written.
 
 use super::format::{Geometry, Hash};
 use super::index::Index;

@@ -1,4 +1,6 @@
 //! Appends to the log. Each batch is built in one aligned buffer and takes one write and one sync.
+//!
+//! `log::format` describes the segments, and the batches in which entries are written.
 
 use super::bypass::{BypassEntry, BypassWriter, Bypasses, Thresholds};
 use super::create;

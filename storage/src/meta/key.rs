@@ -72,6 +72,7 @@ pub fn class_roots() -> Key {
 pub fn sums(ino: Ino, group: u64) -> Key {
     with(b'b', ino, &group.to_be_bytes())
 }
+/// Returns an `m` key, which is replicated. `is_own` is about other keys, and is false for it.
 pub fn own(name: &str) -> Key {
     let mut key = BytesMut::with_capacity(1 + name.len());
     key.put_u8(b'm');

@@ -33,7 +33,7 @@ pub fn charge(size: u64) -> u64 {
     size.max(CHARGE_MIN)
 }
 
-/// The totals of all kept versions.
+/// The totals of all kept versions of recordings. They are unrelated to the state that a resync keeps (`store::kept`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
     /// The directory that holds the versions. It has no entry in any directory, so the mount never shows it.

@@ -47,7 +47,8 @@ pub fn last_change_of<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Option<Time> {
     })
 }
 
-/// The kept state of a store that no daemon is using.
+/// The kept state of a store that no daemon is using: what the store held before an unfinished resync. It is unrelated
+/// to `meta::recordings::Kept`.
 pub struct Kept<D: Disk, M: Meta> {
     pub record: KeptRecord,
     disk: D,

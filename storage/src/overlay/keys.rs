@@ -1,4 +1,6 @@
 //! One shard of the overlay's keys: the pending changes, and a bounded cache of values from the metadata database.
+//!
+//! A *pending* change is sequenced but not yet applied. The header of `overlay` explains who adds and removes them.
 
 use crate::meta::key::Key;
 use crate::types::LogIndex;

@@ -14,6 +14,8 @@ pub(super) fn made(scratch: &mut Scratch<'_>, ino: Ino, inode: &mut Inode, class
     }
 }
 
+/// Sets the inode's class. For a directory it also records the assignment, and whether it was made by hand or comes
+/// from the configuration.
 fn give(scratch: &mut Scratch<'_>, ino: Ino, inode: &mut Inode, class: Class, by_hand: bool) {
     inode.class = class;
     if inode.is_dir() {

@@ -2,7 +2,10 @@
 //! daemon's records about recordings.
 //!
 //! A kept version is an ordinary inode with one name, in a directory that cannot be reached from the root. Every
-//! release stores, checks and resyncs it like any other file.
+//! release of Holdfast stores, checks and resyncs it like any other file.
+//!
+//! `op::Step` describes each step, and `meta::recordings` the records. `Kept` is the record with the totals of the kept
+//! versions; it is unrelated to the state that a resync keeps. `Scratch` collects the planned changes.
 
 use super::scratch::{Scratch, Stop};
 use super::{decide, names, unnamed_directory};
@@ -53,15 +56,18 @@ pub(super) fn all(scratch: &mut Scratch<'_>, steps: &[Step]) -> Result<Reply, St
     Ok(reply)
 }
 
+/// Refuses the whole operation unless the condition holds.
 fn require(condition: bool) -> Result<(), Refusal> {
     condition.then_some(()).ok_or(Refusal::Invalid)
 }
 
+/// Returns the totals of the kept versions, or `None` if no version was ever kept.
 fn kept(scratch: &Scratch<'_>) -> Result<Option<Kept>, Stop> {
     let value = scratch.get(&recordings::kept_key())?;
     Ok(value.map(|value| Kept::decode(&value)).transpose()?)
 }
 
+/// Creates the directory of the kept versions, and returns its empty totals.
 fn create_directory(scratch: &mut Scratch<'_>) -> Result<Kept, Stop> {
     let (directory, now) = (scratch.new_ino()?, scratch.now());
     scratch.put_inode(directory, &unnamed_directory(0o700, now));
@@ -103,6 +109,7 @@ fn keep(scratch: &mut Scratch<'_>, ino: Ino, mut inode: Inode, reason: Reason, p
 fn adopt(scratch: &mut Scratch<'_>, unnamed: Ino, like: Ino) -> Result<(), Stop> {
     require(scratch.inode(unnamed)?.nlink == 0)?;
     scratch.delete(key::orphan(unnamed));
+    // Ask for both keys at once, so that they are loaded in one round if they are not in memory.
     scratch.require([key::xattrs(like), key::xattrs(unnamed)])?;
     let attributes = scratch.xattrs(like)?;
     if attributes != scratch.xattrs(unnamed)? {
@@ -111,13 +118,17 @@ fn adopt(scratch: &mut Scratch<'_>, unnamed: Ino, like: Ino) -> Result<(), Stop>
     Ok(())
 }
 
+/// Keeps `copy`, an unnamed file with the content of the file `of`, as a version. The file `of` is not changed.
 fn keep_copy(scratch: &mut Scratch<'_>, of: Ino, copy: Ino, path: &Bytes) -> Result<(), Stop> {
     let original = scratch.inode(of)?;
     require(original.is_file() && original.size == scratch.inode(copy)?.size)?;
     adopt(scratch, copy, of)?;
+    // The version gets the original's attributes, but none of its links. `keep` adds its only link.
     keep(scratch, copy, Inode { nlink: 0, ..original }, Reason::Truncated, path)
 }
 
+/// Truncates a file without copying its data: its inode becomes the kept version, and the empty, unnamed file
+/// `successor` takes over its name, its attributes and its record.
 fn keep_and_replace(
     scratch: &mut Scratch<'_>,
     (parent, name): (Ino, &Bytes),
@@ -135,10 +146,12 @@ fn keep_and_replace(
         ..original.clone()
     };
     scratch.put_inode(successor, &empty);
+    // The name keeps its cookie, so that a listing in progress shows it once.
     names::put(scratch, parent, name, (successor, libc::S_IFREG), entry.cookie);
     if let Some(record) = scratch.get(&recordings::file_key(entry.ino))? {
         scratch.put(recordings::file_key(successor), record);
     }
+    // The original has just lost its only name. `keep` adds its only link.
     keep(
         scratch,
         entry.ino,

@@ -1,4 +1,6 @@
 //! The sending side of a resync. It only reads, and runs while the replica keeps working.
+//!
+//! The header of `resync` describes the procedure and its terms.
 
 use super::{PIECE_BYTES, PIECE_KEYS, Piece, hash_pair, history, succeeds, walk};
 use crate::data::sums::{self, Sum};

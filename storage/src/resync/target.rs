@@ -1,6 +1,8 @@
 //! The receiving side of a resync. Its checksums always describe the data that its files hold, never the data that they
 //! are about to get. A resync that is interrupted and restarted therefore still finds every difference, however the
 //! source has changed.
+//!
+//! The header of `resync` describes the procedure. A *group* is the checksums of 128 blocks (`data::sums`).
 
 use super::keep::{self, Preparation};
 use super::mark::{self, GivenUp, Origin, Voted};

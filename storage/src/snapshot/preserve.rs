@@ -1,4 +1,6 @@
 //! Copy-on-write: saves what a snapshot still needs before an effect destroys it. It runs in the apply thread.
+//!
+//! The header of `snapshot` explains how a reader finds the saved blocks.
 
 use super::{End, Snapshot};
 use crate::data::sums::{self, GROUP, Group, Mask, mask};

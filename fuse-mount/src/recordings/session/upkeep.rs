@@ -520,6 +520,7 @@ impl Upkeep {
             }
             true
         };
+        // `i` is the prefix of the inode keys; see the table in `holdfast_storage::meta::key`.
         (self.session.handle.store().meta).scan(b"i", &key::inode(Ino(start)), &mut each)?;
         for ino in found {
             self.look(ino, Cause::Scan);

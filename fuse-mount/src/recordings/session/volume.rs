@@ -227,6 +227,7 @@ impl Volume for Session {
             true
         };
         let store = self.handle.store();
+        // `i` is the prefix of the inode keys; see the table in `holdfast_storage::meta::key`.
         for (key, value) in store.overlay.pending_range(b"i", b"i") {
             if let Some(value) = value {
                 each(&key, &value);

@@ -1,4 +1,6 @@
 //! Selects the entries of a batch whose blocks bypass the log, and makes those blocks durable.
+//!
+//! The header of `log::bypass` explains the bypass and its rules.
 
 use super::fresh::Fresh;
 use super::{Bypass, Bypasses, Thresholds, reclaim, record};

@@ -9,7 +9,11 @@
 //! 3. The state is dropped once a checkpoint has made the new state complete and durable.
 //! 4. Only an export reads the state, and only a forced recovery brings it back.
 //!
-//! `resync::keep` prepares the state, and `open::kept` uses it.
+//! `resync::keep` prepares the state, and `open::kept` uses it. It is unrelated to the kept versions of recordings.
+//!
+//! To *set aside* a block is to copy it to a second file of its inode (`blocks`). A *group* is 128 consecutive blocks
+//! whose checksums share one key, and a `Mask` has one bit for each of them (`data::sums`). The *reserve* is the free
+//! space that is kept for redo.
 
 pub(crate) mod blocks;
 mod record;
@@ -28,7 +32,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The state is dropped while the free space still exceeds the reserve by this share of it.
+/// The state is dropped when the free space above the reserve falls to the reserve divided by this number.
 const MARGIN_SHARE: u64 = 4;
 /// The most groups for which `Contents::safe` is remembered.
 const GROUPS_MAX: usize = 1 << 16;
@@ -42,6 +46,7 @@ pub(crate) struct KeptState<D, M> {
 }
 
 struct Contents<M> {
+    /// The copy of the metadata database, which has the kept checksums.
     meta: M,
     /// For each group, the blocks that are known to need no further copy. This only saves reads.
     safe: HashMap<(Ino, u64), Mask>,
@@ -155,14 +160,17 @@ impl<D: Disk, M: Meta> KeptState<D, M> {
         }
     }
 
+    /// Durably copies those of `blocks` that the kept state needs and that are not set aside yet.
     fn set_aside(&self, contents: &mut Contents<M>, ino: Ino, group: u64, blocks: Mask) -> Result<(), StoreError> {
         let safe = contents.safe.get(&(ino, group)).copied().unwrap_or(0);
         if blocks & !safe == 0 {
             return Ok(());
         }
+        // Holes in the kept state need no copy.
         let sums = Group::load(&contents.meta, ino, group)?;
         let mut needed = blocks & !safe & sums.with_data();
         if needed != 0 {
+            // Leave out the blocks that already have an intact copy.
             let mut aside = BlockFile::open(&self.disk, blocks::path(ino))?;
             needed &= !aside.read_intact(group, &sums, needed)?.blocks;
             // A block that fails its checksum was corrupt before the resync, so it is not worth keeping.
@@ -184,7 +192,8 @@ impl<D: Disk, M: Meta> Preserver for KeptState<D, M> {
     fn preserve(&self, ino: Ino, blocks: Range<u64>) -> Result<(), StoreError> {
         self.do_or_drop(|contents| {
             let mut from = blocks.start;
-            // The kept checksums lead from group to group, because the range may have no end.
+            // Jump to the next block that has a kept checksum instead of visiting every group, because the range of a
+            // truncation extends to `u64::MAX`.
             while from < blocks.end
                 && let Some(block) = sums::next(&contents.meta, ino, from)?.filter(|block| *block < blocks.end)
             {
