@@ -24,8 +24,8 @@ const PROBE: Duration = Duration::from_secs(2);
 pub(crate) fn prepare(path: &Path) -> Result<PathBuf, MountError> {
     let path = resolve(path)?;
     remove_dead(&path)?;
-    refuse_full(&path)?;
-    seal(&path)?;
+    ensure_empty_directory(&path)?;
+    protect(&path)?;
     Ok(path)
 }
 
@@ -121,7 +121,7 @@ fn probe(path: &Path) -> Option<Result<(), Errno>> {
 }
 
 /// Creates the directory if it is missing. Fails if the path is anything but an empty directory.
-fn refuse_full(path: &Path) -> Result<(), MountError> {
+fn ensure_empty_directory(path: &Path) -> Result<(), MountError> {
     let failed = |attempt| {
         move |source| MountError::Point {
             attempt,
@@ -154,7 +154,7 @@ fn open_dir(path: &Path) -> rustix::io::Result<OwnedFd> {
 }
 
 /// Protects the mount point. Mode 0 keeps users out, and the immutable flag keeps root from writing too.
-fn seal(path: &Path) -> Result<(), MountError> {
+fn protect(path: &Path) -> Result<(), MountError> {
     let failed = |source: Errno| MountError::Point {
         attempt: "closing",
         path: path.to_owned(),
@@ -162,8 +162,8 @@ fn seal(path: &Path) -> Result<(), MountError> {
     };
     let dir = open_dir(path).map_err(failed)?;
     let flags = ioctl_getflags(&dir);
-    let open = fstat(&dir).map_err(failed)?.st_mode & 0o7777 != 0;
-    if open {
+    let has_permissions = fstat(&dir).map_err(failed)?.st_mode & 0o7777 != 0;
+    if has_permissions {
         // An operator may have made the directory immutable. The mode cannot be changed until that flag is cleared.
         if let Ok(flags) = flags
             && flags.contains(IFlags::IMMUTABLE)

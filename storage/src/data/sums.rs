@@ -179,7 +179,7 @@ pub(crate) fn end(meta: &impl Meta, ino: Ino) -> Result<u64, StoreError> {
 }
 
 /// A group in the apply thread's working copy.
-struct Kept {
+struct WorkingGroup {
     group: Group,
     /// The group's encoded value in the metadata database. It is `None` if there is none, or if the current batch
     /// deletes it.
@@ -189,7 +189,7 @@ struct Kept {
 /// The apply thread's working copy of the checksums. No other thread changes checksums.
 #[derive(Default)]
 pub struct Working {
-    groups: BTreeMap<(Ino, u64), Kept>,
+    groups: BTreeMap<(Ino, u64), WorkingGroup>,
     dirty: BTreeSet<(Ino, u64)>,
     /// The groups that the current batch deletes. The metadata database still has them until the batch is written.
     deleted: HashMap<Ino, Vec<Range<u64>>>,
@@ -210,7 +210,7 @@ impl Working {
                     meta.get(&key::sums(ino, group))?
                 };
                 let known = stored.as_ref().map_or_else(Group::empty, |value| Group::decode(value));
-                let kept = Kept { group: known, stored };
+                let kept = WorkingGroup { group: known, stored };
                 Ok(&mut empty.insert(kept).group)
             }
         }

@@ -79,7 +79,7 @@ pub(crate) fn answer<D: Disk, M: Meta>(store: &Store<D, M>, questions: &[Questio
     // First answer each question from the metadata database alone. For data, this gives the stored checksums, and the
     // stretches (runs of blocks) that must be read to verify them. Each answer is paired with its number of stretches.
     let mut stretches = Vec::new();
-    let as_stored = |question: &Question| {
+    let answer_from_metadata = |question: &Question| {
         let before = stretches.len();
         let found = match question.part {
             CheckPart::Meta { ref from, limit } => metadata(store, from, limit),
@@ -89,13 +89,13 @@ pub(crate) fn answer<D: Disk, M: Meta>(store: &Store<D, M>, questions: &[Questio
         };
         (found, stretches.len() - before)
     };
-    let as_stored: Vec<_> = questions.iter().map(as_stored).collect();
+    let unverified: Vec<_> = questions.iter().map(answer_from_metadata).collect();
     // Then read the stretches of all questions as one stream, which keeps the disk busy. The stream yields the corrupt
     // blocks of each stretch in order, so each answer takes as many items as it has stretches.
-    let mut wrong = stretch::verify(store, &stretches);
-    for (&Question { id, index, ref part }, (mut found, count)) in questions.iter().zip(as_stored) {
+    let mut corrupt = stretch::verify(store, &stretches);
+    for (&Question { id, index, ref part }, (mut found, stretch_count)) in questions.iter().zip(unverified) {
         if let (&CheckPart::Data { ino, offset, .. }, Ok(found)) = (part, &mut found) {
-            for block in wrong.by_ref().take(count).flatten() {
+            for block in corrupt.by_ref().take(stretch_count).flatten() {
                 found.sums[(block - offset / BLOCK) as usize] = sums::DAMAGED;
                 // A corrupt block is repaired even if the check was started without `--repair`.
                 store.record_corrupt(ino, block);

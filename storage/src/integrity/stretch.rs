@@ -47,9 +47,9 @@ impl Stretch {
 
     /// Returns the numbers of the corrupt blocks. `read` is the data of the whole stretch, or `None` if reading it
     /// failed.
-    fn wrong_in<D: Disk, M: Meta>(&self, store: &Store<D, M>, read: Option<&[u8]>) -> Vec<u64> {
+    fn corrupt_blocks<D: Disk, M: Meta>(&self, store: &Store<D, M>, read: Option<&[u8]>) -> Vec<u64> {
         let Some(read) = read else {
-            return self.one_by_one(store);
+            return self.corrupt_blocks_read_singly(store);
         };
         let blocks = self.sums.iter().zip(sums::of_each(&read[..self.len()]));
         blocks
@@ -61,15 +61,18 @@ impl Stretch {
 
     /// Verifies each block with its own read, so that one unreadable sector does not make its neighbours count as
     /// corrupt.
-    fn one_by_one<D: Disk, M: Meta>(&self, store: &Store<D, M>) -> Vec<u64> {
+    fn corrupt_blocks_read_singly<D: Disk, M: Meta>(&self, store: &Store<D, M>) -> Vec<u64> {
         let mut block = AlignedBuf::zeroed(BLOCK as usize);
-        let mut fits = |(sum, number): &(&Sum, u64)| {
+        let mut is_intact = |(sum, number): &(&Sum, u64)| {
             let read = store.data.read_from_disk(self.ino, &mut block, number * BLOCK);
             read.is_ok() && sums::of(&block) == **sum
         };
         let blocks = self.sums.iter().zip(self.first..);
         let blocks = blocks.filter(|(sum, _)| **sum != sums::HOLE);
-        blocks.filter(|block| !fits(block)).map(|(_, number)| number).collect()
+        blocks
+            .filter(|block| !is_intact(block))
+            .map(|(_, number)| number)
+            .collect()
     }
 }
 
@@ -90,6 +93,6 @@ pub(crate) fn verify<'a, D: Disk, M: Meta>(
         // A stretch whose file could not be opened has no read, so the next completed read may belong to a later one.
         let read = completed.next_if(|(read, _)| read.tag == tag);
         let read = read.filter(|(_, outcome)| outcome.is_ok());
-        stretch.wrong_in(store, read.as_ref().map(|(read, _)| &read.buffer[..]))
+        stretch.corrupt_blocks(store, read.as_ref().map(|(read, _)| &read.buffer[..]))
     })
 }

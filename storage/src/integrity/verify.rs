@@ -67,7 +67,7 @@ pub fn metadata(meta: &impl Meta, report: &mut impl Report) -> Result<(), StoreE
     let mut names = Names::default();
     each(meta, b"i", &mut |key, value| {
         report.keys(1);
-        inode(meta, key, value, &mut names, report)
+        check_inode(meta, key, value, &mut names, report)
     })?;
     for (ino, (links, found)) in names.several.iter().filter(|(_, (links, found))| links != found) {
         report.wrong(format!("inode {ino} has {links} links and {found} names"));
@@ -76,7 +76,9 @@ pub fn metadata(meta: &impl Meta, report: &mut impl Report) -> Result<(), StoreE
         let Names { links, found, .. } = names;
         report.wrong(format!("all files together have {links} links and {found} names"));
     }
-    each(meta, b"", &mut |key, value| belongs(meta, key, value, report))
+    each(meta, b"", &mut |key, value| {
+        check_key_of_inode(meta, key, value, report)
+    })
 }
 
 /// Compares link counts with the names that were found. Files with one link are compared only in total, to save memory.
@@ -90,7 +92,7 @@ struct Names {
 }
 
 /// Checks one inode, and its entries if it is a directory.
-fn inode(
+fn check_inode(
     meta: &impl Meta,
     key: &Bytes,
     value: &Bytes,
@@ -120,18 +122,18 @@ fn inode(
         }
         return Ok(());
     }
-    directory(meta, ino, &inode, names, report)
+    check_directory(meta, ino, &inode, names, report)
 }
 
 /// Checks a directory's entries. Each is stored twice: by name, and by cookie in the *readdir index*.
-fn directory(
+fn check_directory(
     meta: &impl Meta,
     ino: Ino,
     inode: &Inode,
     names: &mut Names,
     report: &mut impl Report,
 ) -> Result<(), StoreError> {
-    let (mut entries, mut directories, mut in_order) = (0, 0, 0);
+    let (mut entries, mut directories, mut index_entries) = (0, 0, 0);
     each(meta, &key::dirent(ino, b""), &mut |key, value| {
         entries += 1;
         let name = key.slice(9..);
@@ -155,15 +157,15 @@ fn directory(
                 "the next name in directory {ino} would reuse the readdir position of {name:?}"
             ));
         }
-        leads_somewhere(meta, ino, &name, &entry, names, report)
+        check_entry_target(meta, ino, &name, &entry, names, report)
     })?;
     each(meta, &key::children(ino), &mut |_, _| {
-        in_order += 1;
+        index_entries += 1;
         Ok(())
     })?;
-    if entries != inode.entries || in_order != entries {
+    if entries != inode.entries || index_entries != entries {
         report.wrong(format!(
-            "directory {ino} has {entries} names, {in_order} entries in the readdir index and a count of {}",
+            "directory {ino} has {entries} names, {index_entries} entries in the readdir index and a count of {}",
             inode.entries
         ));
     }
@@ -180,7 +182,7 @@ fn directory(
 const TYPE_DIR: u32 = libc::S_IFDIR;
 
 /// Checks the inode to which a directory entry refers, and counts the name unless that inode is a directory.
-fn leads_somewhere(
+fn check_entry_target(
     meta: &impl Meta,
     parent: Ino,
     name: &Bytes,
@@ -220,7 +222,12 @@ fn leads_somewhere(
 }
 
 /// Checks that the inode to which a key belongs exists, and that the value can be decoded if it is a record.
-fn belongs(meta: &impl Meta, key: &Bytes, value: &Bytes, report: &mut impl Report) -> Result<(), StoreError> {
+fn check_key_of_inode(
+    meta: &impl Meta,
+    key: &Bytes,
+    value: &Bytes,
+    report: &mut impl Report,
+) -> Result<(), StoreError> {
     let kind = key.first().copied().unwrap_or_default();
     // The first pass has checked the inodes, and the store's own values belong to no inode.
     if matches!(kind, b'i' | b'm' | b'z') {
@@ -249,8 +256,8 @@ fn belongs(meta: &impl Meta, key: &Bytes, value: &Bytes, report: &mut impl Repor
         return Ok(());
     };
     let blocks = inode.size.div_ceil(BLOCK);
-    let is_behind = key::tail_number(key).is_some_and(|group| group >= blocks.div_ceil(GROUP));
-    if kind == b'b' && (!inode.is_file() || is_behind) {
+    let is_beyond_end = key::tail_number(key).is_some_and(|group| group >= blocks.div_ceil(GROUP));
+    if kind == b'b' && (!inode.is_file() || is_beyond_end) {
         report.wrong(format!("inode {owner} has checksums for blocks outside its data"));
     }
     Ok(())

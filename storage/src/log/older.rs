@@ -20,14 +20,14 @@ pub(super) struct Unread {
     chain: Hash,
 }
 
-/// Returns how many of the oldest segments a start can skip because they hold no entry above `trimmed`, or `None` if it
-/// can skip none. The first batch header of a segment shows where the previous segment ends. The last two segments are
-/// never skipped, because their entries are used to report which files were changed last before a crash.
+/// Returns how many of the oldest segments a start can skip because they hold no entry above `checkpoint`, or `None` if
+/// it can skip none. The first batch header of a segment shows where the previous segment ends. The last two segments
+/// are never skipped, because their entries are used to report which files were changed last before a crash.
 pub(super) fn unneeded<F: DiskFile>(
     log_id: Hash,
     geometry: Geometry,
     used: &[Segment<F>],
-    trimmed: LogIndex,
+    checkpoint: LogIndex,
 ) -> Option<(usize, Unread)> {
     let mut block = AlignedBuf::zeroed(BLOCK as usize);
     (1..used.len().saturating_sub(1)).rev().find_map(|position| {
@@ -40,7 +40,7 @@ pub(super) fn unneeded<F: DiskFile>(
             batch: header.batch,
             chain: header.chain,
         };
-        (header.log_id == log_id && header.segment == *number && header.before.0 <= trimmed)
+        (header.log_id == log_id && header.segment == *number && header.before.0 <= checkpoint)
             .then_some((position, unread))
     })
 }

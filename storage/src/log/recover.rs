@@ -50,11 +50,11 @@ pub(super) struct Opened<F> {
     pub(super) bypasses: BTreeMap<LogIndex, Bypass>,
 }
 
-/// Opens the log with this id. `trimmed` is the checkpoint; the entries up to it may be absent.
+/// Opens the log with this id. The entries up to `checkpoint` may be absent.
 pub(super) fn open<D: Disk>(
     disk: &D,
     log_id: Hash,
-    trimmed: LogIndex,
+    checkpoint: LogIndex,
     extent: Extent,
 ) -> Result<Opened<D::File>, LogError> {
     // Check the id first, because the later steps change files, and must not change those of another log.
@@ -72,14 +72,14 @@ pub(super) fn open<D: Disk>(
     // Scan without changing anything. The quick scan of the recent segments falls back to a scan of all.
     let all = used.make_contiguous();
     let recent = match extent {
-        Extent::Recent => scan_recent(log_id, geometry, all, trimmed),
+        Extent::Recent => scan_recent(log_id, geometry, all, checkpoint),
         Extent::All => None,
     };
-    let (Intact { replay, end }, passed, unread) = match recent {
+    let (Intact { replay, end }, skipped, unread) = match recent {
         Some((intact, unread)) => (intact, None, Some(unread)),
         None => {
-            let (intact, passed) = scan_all(log_id, geometry, all, trimmed)?;
-            (intact, passed, None)
+            let (intact, skipped) = scan_all(log_id, geometry, all, checkpoint)?;
+            (intact, skipped, None)
         }
     };
     let Replay {
@@ -90,7 +90,7 @@ pub(super) fn open<D: Disk>(
         bypasses,
         ..
     } = replay;
-    let passed = passed.map(|Skipped { segments, why }| {
+    let skip_message = skipped.map(|Skipped { segments, why }| {
         // The writer takes free segments from the end of the list. Reverse them so that it reuses the lowest number
         // first, which keeps the segment numbers free of gaps.
         free.extend(used.drain(..segments).rev().map(|segment| segment.into_free(true)));
@@ -119,7 +119,7 @@ pub(super) fn open<D: Disk>(
         last,
         last_term: index.term(last).unwrap_or_default(),
         torn,
-        passed,
+        passed: skip_message,
     };
     let cursor = Cursor {
         offset,
@@ -167,10 +167,10 @@ fn scan_recent<F: DiskFile>(
     log_id: Hash,
     geometry: Geometry,
     used: &[Segment<F>],
-    trimmed: LogIndex,
+    checkpoint: LogIndex,
 ) -> Option<(Intact, Unread)> {
-    let (skipped, unread) = older::unneeded(log_id, geometry, used, trimmed)?;
-    let scanned = Scanner::new(log_id, geometry, &used[skipped..]).scan(trimmed);
+    let (skipped, unread) = older::unneeded(log_id, geometry, used, checkpoint)?;
+    let scanned = Scanner::new(log_id, geometry, &used[skipped..]).scan(checkpoint);
     let mut intact = scanned.ok().filter(|intact| intact.replay.batch > 0)?;
     intact.end.segment += skipped;
     intact.end.torn.iter_mut().for_each(|torn| torn.segment += skipped);
@@ -184,10 +184,10 @@ fn scan_all<F: DiskFile>(
     log_id: Hash,
     geometry: Geometry,
     used: &[Segment<F>],
-    trimmed: LogIndex,
+    checkpoint: LogIndex,
 ) -> Result<(Intact, Option<Skipped>), LogError> {
     let mut scanner = Scanner::new(log_id, geometry, used);
-    let why = match scanner.scan(trimmed) {
+    let why = match scanner.scan(checkpoint) {
         Ok(intact) => return Ok((intact, None)),
         Err(why) => why,
     };
@@ -199,7 +199,7 @@ fn scan_all<F: DiskFile>(
     let mut segments = scanner.segments_to_skip();
     while segments < used.len() {
         let mut scanner = Scanner::new(log_id, geometry, &used[segments..]);
-        match scanner.scan(trimmed) {
+        match scanner.scan(checkpoint) {
             // Require at least one batch, because otherwise the hard state would be lost.
             Ok(intact) if intact.replay.batch > 0 => {
                 return Ok((
@@ -260,14 +260,14 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
     }
 
     /// Follows the hash chain to its end, and then verifies that this is really the end and that no entry is missing.
-    fn scan(&mut self, trimmed: LogIndex) -> Result<Intact, LogError> {
+    fn scan(&mut self, checkpoint: LogIndex) -> Result<Intact, LogError> {
         let mut replay = Replay {
-            checkpoint: trimmed,
+            checkpoint,
             ..Replay::default()
         };
         let end = self.follow(&mut replay)?;
         self.refuse_batches_after(&end, replay.batch)?;
-        replay.refuse_gaps(trimmed)?;
+        replay.refuse_gaps(checkpoint)?;
         Ok(Intact { replay, end })
     }
 
@@ -626,18 +626,18 @@ impl Replay {
         Ok(())
     }
 
-    /// Fails if entries are missing. The log must continue from the checkpoint (`trimmed`) without a gap, and it must
+    /// Fails if entries are missing. The log must continue from the checkpoint without a gap, and it must
     /// reach both the checkpoint and the commit index.
-    fn refuse_gaps(&self, trimmed: LogIndex) -> Result<(), LogError> {
+    fn refuse_gaps(&self, checkpoint: LogIndex) -> Result<(), LogError> {
         let first = self.index.first();
         let last = self.index.last();
-        if first > trimmed.next() {
+        if first > checkpoint.next() {
             return Err(LogError::Trimmed {
-                index: trimmed.next(),
+                index: checkpoint.next(),
                 first,
             });
         }
-        let needed = trimmed.max(self.hard_state.commit);
+        let needed = checkpoint.max(self.hard_state.commit);
         if last < needed {
             return Err(LogError::Lost { last, needed });
         }

@@ -22,12 +22,12 @@ pub(super) fn all(scratch: &mut Scratch<'_>, steps: &[Step]) -> Result<Reply, St
     for step in steps {
         match step {
             Step::Op(op) => reply = decide(scratch, op)?,
-            Step::Unchanged { ino, ctime } => require(scratch.inode(*ino)?.ctime == *ctime)?,
+            Step::Unchanged { ino, ctime } => refuse_unless(scratch.inode(*ino)?.ctime == *ctime)?,
             Step::Named { parent, name, ino } => {
-                require(scratch.entry(*parent, name)?.is_some_and(|entry| entry.ino == *ino))?;
+                refuse_unless(scratch.entry(*parent, name)?.is_some_and(|entry| entry.ino == *ino))?;
             }
             Step::Record { key, value } => {
-                require(key.starts_with(b"mrec/"))?;
+                refuse_unless(key.starts_with(b"mrec/"))?;
                 match value {
                     Some(value) => scratch.put(key.clone(), value.clone()),
                     None => scratch.delete(key.clone()),
@@ -40,7 +40,7 @@ pub(super) fn all(scratch: &mut Scratch<'_>, steps: &[Step]) -> Result<Reply, St
             }
             Step::Keep { ino, reason, path } => {
                 let inode = scratch.inode(*ino)?;
-                require(inode.is_file() && inode.nlink > 0)?;
+                refuse_unless(inode.is_file() && inode.nlink > 0)?;
                 keep(scratch, *ino, inode, *reason, path)?;
             }
             Step::KeepCopy { of, copy, path } => keep_copy(scratch, *of, *copy, path)?,
@@ -50,14 +50,14 @@ pub(super) fn all(scratch: &mut Scratch<'_>, steps: &[Step]) -> Result<Reply, St
                 successor,
                 path,
             } => keep_and_replace(scratch, (*parent, name), *successor, path)?,
-            Step::Release(version) => release(scratch, version)?,
+            Step::Release(version) => stop_keeping(scratch, version)?,
         }
     }
     Ok(reply)
 }
 
 /// Refuses the whole operation unless the condition holds.
-fn require(condition: bool) -> Result<(), Refusal> {
+fn refuse_unless(condition: bool) -> Result<(), Refusal> {
     condition.then_some(()).ok_or(Refusal::Invalid)
 }
 
@@ -107,7 +107,7 @@ fn keep(scratch: &mut Scratch<'_>, ino: Ino, mut inode: Inode, reason: Reason, p
 
 /// Prepares the file `unnamed` to get a name: it stops being an orphan, and gets the extended attributes of `like`.
 fn adopt(scratch: &mut Scratch<'_>, unnamed: Ino, like: Ino) -> Result<(), Stop> {
-    require(scratch.inode(unnamed)?.nlink == 0)?;
+    refuse_unless(scratch.inode(unnamed)?.nlink == 0)?;
     scratch.delete(key::orphan(unnamed));
     // Ask for both keys at once, so that they are loaded in one round if they are not in memory.
     scratch.require([key::xattrs(like), key::xattrs(unnamed)])?;
@@ -121,7 +121,7 @@ fn adopt(scratch: &mut Scratch<'_>, unnamed: Ino, like: Ino) -> Result<(), Stop>
 /// Keeps `copy`, an unnamed file with the content of the file `of`, as a version. The file `of` is not changed.
 fn keep_copy(scratch: &mut Scratch<'_>, of: Ino, copy: Ino, path: &Bytes) -> Result<(), Stop> {
     let original = scratch.inode(of)?;
-    require(original.is_file() && original.size == scratch.inode(copy)?.size)?;
+    refuse_unless(original.is_file() && original.size == scratch.inode(copy)?.size)?;
     adopt(scratch, copy, of)?;
     // The version gets the original's attributes, but none of its links. `keep` adds its only link.
     keep(scratch, copy, Inode { nlink: 0, ..original }, Reason::Truncated, path)
@@ -137,7 +137,7 @@ fn keep_and_replace(
 ) -> Result<(), Stop> {
     let entry = scratch.entry(parent, name)?.ok_or(Refusal::NotFound)?;
     let original = scratch.target(&entry)?;
-    require(original.is_file() && original.nlink == 1 && scratch.inode(successor)?.size == 0)?;
+    refuse_unless(original.is_file() && original.nlink == 1 && scratch.inode(successor)?.size == 0)?;
     adopt(scratch, successor, entry.ino)?;
     let empty = Inode {
         size: 0,
@@ -162,7 +162,7 @@ fn keep_and_replace(
 }
 
 /// Stops keeping a version. Its inode becomes an orphan.
-fn release(scratch: &mut Scratch<'_>, version: &Version) -> Result<(), Stop> {
+fn stop_keeping(scratch: &mut Scratch<'_>, version: &Version) -> Result<(), Stop> {
     scratch.require([version.key(), recordings::kept_key(), recordings::file_key(version.ino)])?;
     scratch.get(&version.key())?.ok_or(Refusal::NotFound)?;
     let mut kept = kept(scratch)?.ok_or(Refusal::Damaged)?;

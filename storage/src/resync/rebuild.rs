@@ -15,12 +15,12 @@ const GROUP_BYTES: u64 = GROUP * BLOCK;
 /// The most reads in flight.
 const DEPTH: usize = 4;
 
-/// Replaces all stored checksums. `told` receives the progress: the number of files read so far, and their total.
+/// Replaces all stored checksums. `on_progress` receives the progress: the number of files read, and their total.
 pub(super) fn checksums<D: Disk, M: Meta>(
     disk: &D,
     files: &DataFiles<D>,
     meta: &M,
-    told: &mut dyn FnMut(u64, u64),
+    on_progress: &mut dyn FnMut(u64, u64),
 ) -> Result<(), StoreError> {
     tracing::info!("the store may contain an incomplete change; recomputing the checksums of all its files");
     meta.write(vec![Change::DeleteRange(
@@ -30,7 +30,7 @@ pub(super) fn checksums<D: Disk, M: Meta>(
     let inos = files.list()?;
     let total = inos.len() as u64;
     for (ino, read) in inos.into_iter().zip(0..) {
-        told(read, total);
+        on_progress(read, total);
         let path = data::path(ino);
         // Use direct I/O. After a failed sync, the page cache may hold data that is marked clean but is not on the
         // disk.
