@@ -14,11 +14,12 @@ use std::sync::Arc;
 impl<B: Backend> Dispatcher<B> {
     /// Reads bytes of a file. Corrupt blocks are first repaired from a peer.
     pub(crate) fn read(self: &Arc<Self>, reply: ReplyData, ino: Ino, offset: u64, len: usize) {
+        let may_repair = true;
         self.read_by(
             self.deadline_ms(),
             Arc::new(PendingReply::new(reply)),
             (ino, offset, len),
-            true,
+            may_repair,
         );
     }
 
@@ -36,7 +37,9 @@ impl<B: Backend> Dispatcher<B> {
                 let then = Arc::clone(&dispatcher);
                 let watched = Arc::clone(&also);
                 dispatcher.read_pool.watch(deadline_ms, watched);
-                let again = move || then.read_by(deadline_ms, also, (ino, offset, len), false);
+                // Repair only once, so that a block that stays corrupt fails the read.
+                let may_repair = false;
+                let again = move || then.read_by(deadline_ms, also, (ino, offset, len), may_repair);
                 dispatcher.backend.mend(ino, offset, len, Box::new(again));
             } else if let Some(reply) = also.take() {
                 dispatcher.answer(deadline_ms, reply, data, |data, reply| {

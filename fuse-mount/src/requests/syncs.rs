@@ -22,7 +22,8 @@ impl<B: Backend> Dispatcher<B> {
     pub(crate) fn sync(&self, deadline_ms: u64, reply: ReplyEmpty, ino: Ino) {
         if self.open_files.report_loss(ino) {
             self.clear_loss(ino);
-            traffic::FSYNCS.finish(boottime(), false);
+            let succeeded = false;
+            traffic::FSYNCS.finish(boottime(), succeeded);
             return reply.errno(Errno::EIO);
         }
         self.when_committed(Scope::File(ino), deadline_ms, reply);

@@ -121,7 +121,8 @@ impl TimedWrite {
 
 impl Refuse for TimedWrite {
     fn errno(self, errno: Errno) {
-        WRITES.finish(self.began, false);
+        let succeeded = false;
+        WRITES.finish(self.began, succeeded);
         self.reply.error(errno);
     }
 }

@@ -181,7 +181,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             return Ok(Mended::Sound);
         }
         let mut changes = Vec::new();
-        let ino = key::owner(&repair.key).filter(|_| repair.key.first() == Some(&b'i'));
+        let ino = key::owner(&repair.key).filter(|_| repair.key.first() == Some(&key::kind::INODE));
         if ino.is_some_and(|ino| self.has_bypassed(ino)) {
             return Ok(Mended::Changed);
         }

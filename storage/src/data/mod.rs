@@ -40,6 +40,13 @@ pub(crate) trait Preserver: Send + Sync {
     fn preserve(&self, ino: Ino, blocks: Range<u64>) -> Result<(), StoreError>;
 }
 
+/// What to do if an inode has no data file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfMissing {
+    Create,
+    ReturnNone,
+}
+
 pub struct DataFiles<D: Disk> {
     disk: D,
     preserver: OnceLock<Arc<dyn Preserver>>,
@@ -129,11 +136,13 @@ impl<D: Disk> DataFiles<D> {
     }
 
     /// Returns an inode's data file, or `None` if it has none. All its data then reads as zeros.
-    fn file(&self, ino: Ino, create: bool) -> Result<Option<Arc<D::File>>, StoreError> {
-        Ok(self.handle(ino, create)?.map(|handle| handle.cached.clone()))
+    fn file(&self, ino: Ino) -> Result<Option<Arc<D::File>>, StoreError> {
+        Ok(self
+            .handle(ino, IfMissing::ReturnNone)?
+            .map(|handle| handle.cached.clone()))
     }
 
-    fn handle(&self, ino: Ino, create: bool) -> Result<Option<Arc<Handle<D::File>>>, StoreError> {
+    fn handle(&self, ino: Ino, if_missing: IfMissing) -> Result<Option<Arc<Handle<D::File>>>, StoreError> {
         if let Some(file) = self.open.get(ino) {
             return Ok(Some(file));
         }
@@ -152,7 +161,9 @@ impl<D: Disk> DataFiles<D> {
                 }
                 file
             }
-            Err(error) if error.kind() == ErrorKind::NotFound && !create => return Ok(None),
+            Err(error) if error.kind() == ErrorKind::NotFound && if_missing == IfMissing::ReturnNone => {
+                return Ok(None);
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let file = self
                     .disk
@@ -174,7 +185,7 @@ impl<D: Disk> DataFiles<D> {
 
     /// Fills the buffer. Holes and bytes beyond the end of the file read as zeros.
     pub fn read(&self, ino: Ino, buffer: &mut [u8], offset: u64) -> Result<(), StoreError> {
-        let got = match self.file(ino, false)? {
+        let got = match self.file(ino)? {
             Some(file) => file
                 .read_at(buffer, offset)
                 .map_err(|error| StoreError::disk("reading", &path(ino))(error))?,
@@ -208,7 +219,7 @@ impl<D: Disk> DataFiles<D> {
     /// Does what `read` does, and bypasses the page cache for a large read of a file that is probably not in it.
     pub(crate) fn read_blocks(&self, ino: Ino, buffer: &mut Buffer, offset: u64) -> Result<(), StoreError> {
         let handle = if buffer.len() >= LARGE {
-            self.handle(ino, false)?
+            self.handle(ino, IfMissing::ReturnNone)?
         } else {
             None
         };
@@ -237,7 +248,9 @@ impl<D: Disk> DataFiles<D> {
 
     fn write_cached(&self, ino: Ino, data: &[u8], offset: u64) -> Result<(), StoreError> {
         self.before_change(ino, blocks(offset, data.len() as u64))?;
-        let handle = self.handle(ino, true)?.expect("the file was created if it was missing");
+        let handle = self
+            .handle(ino, IfMissing::Create)?
+            .expect("the file was created if it was missing");
         let written = handle.cached.write_at(data, offset);
         written.map_err(|error| StoreError::disk("writing", &path(ino))(error))?;
         handle.count_cached(data.len());
@@ -257,7 +270,9 @@ impl<D: Disk> DataFiles<D> {
             let (ino, offset, data) = (*ino, *offset, data.as_ref());
             self.before_change(ino, blocks(offset, data.len() as u64))?;
             let failed = |error| StoreError::disk("writing", &path(ino))(error);
-            let handle = self.handle(ino, true)?.expect("the file was created if it was missing");
+            let handle = self
+                .handle(ino, IfMissing::Create)?
+                .expect("the file was created if it was missing");
             changed.push((ino, handle.cached.clone()));
             if zeros::are_all(data) {
                 match handle.cached.fill(offset, data.len() as u64) {
@@ -291,7 +306,7 @@ impl<D: Disk> DataFiles<D> {
 
     /// Truncates the file to `len`. A shorter file is not extended, because bytes beyond its end read as zeros anyway.
     pub fn truncate(&self, ino: Ino, len: u64) -> Result<(), StoreError> {
-        let Some(file) = self.file(ino, false)? else {
+        let Some(file) = self.file(ino)? else {
             return Ok(());
         };
         self.before_change(ino, len / BLOCK..u64::MAX)?;
@@ -306,7 +321,7 @@ impl<D: Disk> DataFiles<D> {
     }
 
     pub fn punch(&self, ino: Ino, offset: u64, len: u64) -> Result<(), StoreError> {
-        let Some(file) = self.file(ino, false)? else {
+        let Some(file) = self.file(ino)? else {
             return Ok(());
         };
         let path = path(ino);
@@ -405,7 +420,7 @@ impl<D: Disk> DataFiles<D> {
     /// `sync_through`.
     pub(crate) fn write_through(&self, ino: Ino, block: &AlignedBuf, offset: u64) -> Result<(), StoreError> {
         self.before_change(ino, blocks(offset, block.len() as u64))?;
-        let (path, is_new) = (path(ino), self.file(ino, false)?.is_none());
+        let (path, is_new) = (path(ino), self.file(ino)?.is_none());
         let how = OpenHow {
             create: true,
             direct: true,

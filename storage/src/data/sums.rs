@@ -150,7 +150,7 @@ pub fn read(meta: &impl Meta, ino: Ino, blocks: Range<u64>) -> Result<Vec<Sum>, 
 /// Returns the first block at or after `block` that is not a hole, according to the stored checksums.
 pub fn next(meta: &impl Meta, ino: Ino, block: u64) -> Result<Option<u64>, StoreError> {
     let mut found = None;
-    let prefix = &key::sums(ino, 0)[..9];
+    let prefix = &key::sums(ino, 0)[..key::HEAD_LEN];
     meta.scan(prefix, &key::sums(ino, block / GROUP), &mut |key, value| {
         let Some(group) = key::tail_number(key).filter(|group| *group <= GROUP_MAX) else {
             return false;
@@ -169,7 +169,7 @@ pub fn next(meta: &impl Meta, ino: Ino, block: u64) -> Result<Option<u64>, Store
 /// Returns the number of the block after the last one that is not a hole, according to the stored checksums.
 pub(crate) fn end(meta: &impl Meta, ino: Ino) -> Result<u64, StoreError> {
     let (first, mut end) = (key::sums(ino, 0), 0);
-    meta.scan(&first[..9], &first, &mut |key, value| {
+    meta.scan(&first[..key::HEAD_LEN], &first, &mut |key, value| {
         if let Some(group) = key::tail_number(key).filter(|group| *group <= GROUP_MAX) {
             end = group * GROUP + (value.len() / LEN) as u64;
         }
@@ -305,7 +305,7 @@ impl Working {
         let deleted = self.deleted.get(&ino);
         let before = |group: u64| deleted.is_some_and(|all| all.iter().any(|groups| groups.contains(&group)));
         let (first, end) = (key::sums(ino, groups.start), key::sums(ino, groups.end));
-        meta.scan(&first[..9], &first, &mut |key, value| {
+        meta.scan(&first[..key::HEAD_LEN], &first, &mut |key, value| {
             if key >= &end[..] {
                 return false;
             }

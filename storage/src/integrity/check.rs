@@ -63,6 +63,9 @@ pub const LISTED: u32 = 64;
 /// The value of `Found::next_data` if only holes follow.
 pub const NO_MORE: u64 = u64::MAX;
 
+/// The limit with which a check asks for the digest of the whole replica instead of a range of keys.
+const DIGEST_ONLY: u32 = 0;
+
 /// The most bytes that are read for one part, even if the check asks for more.
 const DATA_MAX: u64 = 16 << 20;
 
@@ -109,14 +112,14 @@ pub(crate) fn answer<D: Disk, M: Meta>(store: &Store<D, M>, questions: &[Questio
 /// Hashes at most `limit` keys from `from` on, with their values.
 fn metadata<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], limit: u32) -> Result<Found, String> {
     let mut found = Found::default();
-    if limit == 0 {
+    if limit == DIGEST_ONLY {
         let digest = digest::stored(&store.meta).map_err(|error| crate::error::chain(&error))?;
         found.hash = digest.unwrap_or_default().bytes().to_vec();
         return Ok(found);
     }
     let mut hash = blake3::Hasher::new();
     // The checksum keys (`b`) are skipped, because the data itself is compared. They sort before all other keys.
-    let from = from.max(b"c".as_slice());
+    let from = from.max(key::SUMS_END);
     let scanned = store.meta.scan(b"", from, &mut |key, value| {
         if is_own(key) {
             return true;
@@ -142,7 +145,7 @@ fn metadata<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], limit: u32) -> R
 
 /// Returns the inode number and the size if the key and value are the inode of a regular file that is not empty.
 fn file(key: &[u8], value: &[u8]) -> Option<(Ino, u64)> {
-    let ino = key::owner(key).filter(|_| key.first() == Some(&b'i'))?;
+    let ino = key::owner(key).filter(|_| key.first() == Some(&key::kind::INODE))?;
     let inode = Inode::decode(&Bytes::copy_from_slice(value)).ok()?;
     (inode.is_file() && inode.size > 0).then_some((ino, inode.size))
 }
@@ -158,8 +161,8 @@ pub struct Listed {
 /// Lists at most `most` non-empty files of the applied state, starting at the key `from`.
 pub fn files<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], most: usize) -> Result<Listed, StoreError> {
     let (mut files, mut next) = (Vec::new(), None);
-    let from = from.max(b"i".as_slice());
-    store.meta.scan(b"i", from, &mut |key, value| {
+    let from = from.max(key::INODES);
+    store.meta.scan(key::INODES, from, &mut |key, value| {
         if files.len() == most {
             next = Some(Bytes::copy_from_slice(key));
             return false;

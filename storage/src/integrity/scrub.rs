@@ -44,10 +44,10 @@ pub fn step<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8]) -> Result<Step, 
         }
         step.keys += 1;
         match (key.first(), key::owner(key), key::tail_number(key)) {
-            (Some(b'b'), Some(ino), Some(group)) if group <= GROUP_MAX => {
+            (Some(&key::kind::SUMS), Some(ino), Some(group)) if group <= GROUP_MAX => {
                 groups.push((ino, group, Bytes::copy_from_slice(value)));
             }
-            (Some(b'i'), Some(ino), _) if Inode::decode(&Bytes::copy_from_slice(value)).is_err() => {
+            (Some(&key::kind::INODE), Some(ino), _) if Inode::decode(&Bytes::copy_from_slice(value)).is_err() => {
                 step.unreadable.push(ino);
             }
             _ => {}

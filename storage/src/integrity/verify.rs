@@ -65,7 +65,7 @@ fn each(
 /// Checks the metadata in two passes: first each inode with its directory entries, then the other keys.
 pub fn metadata(meta: &impl Meta, report: &mut impl Report) -> Result<(), StoreError> {
     let mut names = Names::default();
-    each(meta, b"i", &mut |key, value| {
+    each(meta, key::INODES, &mut |key, value| {
         report.keys(1);
         check_inode(meta, key, value, &mut names, report)
     })?;
@@ -99,7 +99,7 @@ fn check_inode(
     names: &mut Names,
     report: &mut impl Report,
 ) -> Result<(), StoreError> {
-    let Some(ino) = key::owner(key).filter(|_| key.len() == 9) else {
+    let Some(ino) = key::owner(key).filter(|_| key.len() == key::HEAD_LEN) else {
         report.wrong(format!("{key:?} is not a valid inode key"));
         return Ok(());
     };
@@ -136,7 +136,7 @@ fn check_directory(
     let (mut entries, mut directories, mut index_entries) = (0, 0, 0);
     each(meta, &key::dirent(ino, b""), &mut |key, value| {
         entries += 1;
-        let name = key.slice(9..);
+        let name = key.slice(key::HEAD_LEN..);
         let Ok(entry) = Dirent::decode(value) else {
             report.wrong(format!("the name {name:?} in directory {ino} is unreadable"));
             return Ok(());
@@ -230,17 +230,17 @@ fn check_key_of_inode(
 ) -> Result<(), StoreError> {
     let kind = key.first().copied().unwrap_or_default();
     // The first pass has checked the inodes, and the store's own values belong to no inode.
-    if matches!(kind, b'i' | b'm' | b'z') {
+    if matches!(kind, key::kind::INODE | key::kind::STORE_VALUE | key::kind::LOCAL) {
         return Ok(());
     }
     report.keys(1);
     let (owner, is_readable) = match kind {
-        b'd' => (key::owner(key), Dirent::decode(value).is_ok()),
-        b'c' => (key::owner(key), Child::decode(value).is_ok()),
-        b'x' => (key::owner(key), Xattrs::decode(value).is_ok()),
-        b'o' => (key::owner(key), true),
-        b'p' => (key::tail_number(key).map(Ino), ClassRoot::decode(value).is_ok()),
-        b'b' => (key::owner(key), true),
+        key::kind::DIRENT => (key::owner(key), Dirent::decode(value).is_ok()),
+        key::kind::CHILD => (key::owner(key), Child::decode(value).is_ok()),
+        key::kind::XATTRS => (key::owner(key), Xattrs::decode(value).is_ok()),
+        key::kind::ORPHAN => (key::owner(key), true),
+        key::kind::CLASS_ROOT => (key::tail_number(key).map(Ino), ClassRoot::decode(value).is_ok()),
+        key::kind::SUMS => (key::owner(key), true),
         _ => (None, false),
     };
     let Some(owner) = owner else {
@@ -257,7 +257,7 @@ fn check_key_of_inode(
     };
     let blocks = inode.size.div_ceil(BLOCK);
     let is_beyond_end = key::tail_number(key).is_some_and(|group| group >= blocks.div_ceil(GROUP));
-    if kind == b'b' && (!inode.is_file() || is_beyond_end) {
+    if kind == key::kind::SUMS && (!inode.is_file() || is_beyond_end) {
         report.wrong(format!("inode {owner} has checksums for blocks outside its data"));
     }
     Ok(())

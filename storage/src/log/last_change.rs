@@ -3,6 +3,7 @@
 use super::LogReader;
 use super::effects::{Effect, Entry};
 use crate::disk::Disk;
+use crate::meta::key;
 use crate::meta::record::Inode;
 use crate::types::{LogIndex, Time};
 
@@ -18,7 +19,7 @@ pub fn last_change<D: Disk>(log: &LogReader<D>, last: LogIndex) -> Option<Time> 
         .filter_map(|entry| Entry::decode(entry.index, &entry.data).ok())
         .flat_map(|entry| entry.effects);
     let times = effects.filter_map(|effect| match effect {
-        Effect::Put { key, value } if key.first() == Some(&b'i') => Some(Inode::decode(&value).ok()?.ctime),
+        Effect::Put { key, value } if key.first() == Some(&key::kind::INODE) => Some(Inode::decode(&value).ok()?.ctime),
         _ => None,
     });
     times.max()

@@ -93,7 +93,8 @@ pub(super) fn open<D: Disk>(
     let skip_message = skipped.map(|Skipped { segments, why }| {
         // The writer takes free segments from the end of the list. Reverse them so that it reuses the lowest number
         // first, which keeps the segment numbers free of gaps.
-        free.extend(used.drain(..segments).rev().map(|segment| segment.into_free(true)));
+        let damaged = true;
+        free.extend(used.drain(..segments).rev().map(|segment| segment.into_free(damaged)));
         let first = index.first();
         tracing::warn!(what = why, %first, "log: corruption in checkpointed entries; no data is lost, and the log now starts after them");
         format!("{why}; everything up to there is checkpointed, so the log now starts at entry {first}")

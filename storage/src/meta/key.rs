@@ -17,24 +17,45 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 pub type Key = Bytes;
 
+/// The first byte of each kind of key. The table at the top of this file describes them.
+pub(crate) mod kind {
+    pub(crate) const INODE: u8 = b'i';
+    pub(crate) const DIRENT: u8 = b'd';
+    pub(crate) const CHILD: u8 = b'c';
+    pub(crate) const XATTRS: u8 = b'x';
+    pub(crate) const ORPHAN: u8 = b'o';
+    pub(crate) const CLASS_ROOT: u8 = b'p';
+    pub(crate) const SUMS: u8 = b'b';
+    pub(crate) const STORE_VALUE: u8 = b'm';
+    pub(crate) const LOCAL: u8 = b'z';
+}
+
+/// The length of the kind and the inode number, with which all keys except the `m` and `z` keys start.
+pub(crate) const HEAD_LEN: usize = 9;
+/// The prefix of all `inode` keys.
+pub(crate) const INODES: &[u8] = &[kind::INODE];
+/// The keys of the checksums are those from `SUMS_START` up to, but not including, `SUMS_END`.
+pub(crate) const SUMS_START: &[u8] = &[kind::SUMS];
+pub(crate) const SUMS_END: &[u8] = &[kind::SUMS + 1];
+
 /// The key of the index of the last entry that this replica has applied. It is never planned or compared.
 pub const APPLIED: &[u8] = b"z applied";
 
 /// True if the key is the same on all replicas, because it is in the log or is computed from the log's entries.
 pub fn is_replicated(key: &[u8]) -> bool {
-    key.first() != Some(&b'z')
+    key.first() != Some(&kind::LOCAL)
 }
 
 /// True if each replica writes the key itself and the planner never does: a local key or a group of checksums.
 pub(crate) fn is_own(key: &[u8]) -> bool {
-    matches!(key.first(), Some(b'z' | b'b'))
+    matches!(key.first(), Some(&(kind::LOCAL | kind::SUMS)))
 }
 
 /// The first bytes of the replicated keys, in sort order.
 pub const KINDS: &[u8] = b"bcdimopx";
 
 fn with(prefix: u8, ino: Ino, tail: &[u8]) -> Key {
-    let mut key = BytesMut::with_capacity(9 + tail.len());
+    let mut key = BytesMut::with_capacity(HEAD_LEN + tail.len());
     key.put_u8(prefix);
     key.put_u64(ino.0);
     key.put_slice(tail);
@@ -42,55 +63,57 @@ fn with(prefix: u8, ino: Ino, tail: &[u8]) -> Key {
 }
 
 pub fn inode(ino: Ino) -> Key {
-    with(b'i', ino, &[])
+    with(kind::INODE, ino, &[])
 }
 pub fn dirent(parent: Ino, name: &[u8]) -> Key {
-    with(b'd', parent, name)
+    with(kind::DIRENT, parent, name)
 }
 pub fn child(parent: Ino, cookie: u64) -> Key {
-    with(b'c', parent, &cookie.to_be_bytes())
+    with(kind::CHILD, parent, &cookie.to_be_bytes())
 }
 /// Returns the prefix of all `child` keys of a directory.
 pub fn children(parent: Ino) -> Key {
-    with(b'c', parent, &[])
+    with(kind::CHILD, parent, &[])
 }
 pub fn xattrs(ino: Ino) -> Key {
-    with(b'x', ino, &[])
+    with(kind::XATTRS, ino, &[])
 }
 pub fn orphan(ino: Ino) -> Key {
-    with(b'o', ino, &[])
+    with(kind::ORPHAN, ino, &[])
 }
 /// The prefix of all `orphan` keys.
 pub const ORPHANS: &[u8] = b"o";
 pub fn class_root(ino: Ino) -> Key {
-    with(b'p', Ino::ROOT, &ino.0.to_be_bytes())
+    with(kind::CLASS_ROOT, Ino::ROOT, &ino.0.to_be_bytes())
 }
 /// Returns the prefix of all `class_root` keys.
 pub fn class_roots() -> Key {
-    with(b'p', Ino::ROOT, &[])
+    with(kind::CLASS_ROOT, Ino::ROOT, &[])
 }
 pub fn sums(ino: Ino, group: u64) -> Key {
-    with(b'b', ino, &group.to_be_bytes())
+    with(kind::SUMS, ino, &group.to_be_bytes())
 }
 /// Returns an `m` key, which is replicated. `is_own` is about other keys, and is false for it.
 pub fn own(name: &str) -> Key {
     let mut key = BytesMut::with_capacity(1 + name.len());
-    key.put_u8(b'm');
+    key.put_u8(kind::STORE_VALUE);
     key.put_slice(name.as_bytes());
     key.freeze()
 }
 
 /// Returns the inode that a key belongs to, which for `d` and `c` is the directory. Returns `None` for an `m` key.
 pub fn owner(key: &[u8]) -> Option<Ino> {
-    if key.len() < 9 || key[0] == b'm' {
+    if key.len() < HEAD_LEN || key[0] == kind::STORE_VALUE {
         return None;
     }
-    Some(Ino(u64::from_be_bytes(key[1..9].try_into().expect("eight bytes"))))
+    Some(Ino(u64::from_be_bytes(
+        key[1..HEAD_LEN].try_into().expect("eight bytes"),
+    )))
 }
 
 /// The number at the end of a `c`, `p` or `b` key: cookie, inode or group.
 pub fn tail_number(key: &[u8]) -> Option<u64> {
-    Some(u64::from_be_bytes(key.get(9..17)?.try_into().ok()?))
+    Some(u64::from_be_bytes(key.get(HEAD_LEN..HEAD_LEN + 8)?.try_into().ok()?))
 }
 
 /// Names the `m` key with a random number (u64, little-endian) that exists after a forced recovery.

@@ -12,6 +12,8 @@ use crate::meta::record::BadRecord;
 use crate::types::Ino;
 use bytes::{Buf, BufMut, Bytes};
 
+/// The prefix of all keys in the table above.
+pub(crate) const PREFIX: &[u8] = b"mrec/";
 pub const VERSIONS: &[u8] = b"mrec/version/";
 pub const FILES: &[u8] = b"mrec/file/";
 const FORMAT: u8 = 1;

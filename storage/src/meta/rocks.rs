@@ -49,7 +49,8 @@ impl Rocks {
         let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
         made.map_err(StoreError::disk("making", "meta"))?;
         Self::close_to_others(folder)?;
-        Self::open_or(folder, true)
+        let create = true;
+        Self::open_or(folder, create)
     }
 
     /// Restricts the directory to its owner, because the file names in the database are as sensitive as file contents.
@@ -61,7 +62,8 @@ impl Rocks {
     /// Opens an existing database. It never creates one, because creating an empty database over a damaged one would
     /// delete the remaining files.
     pub fn open(folder: &Path) -> Result<Self, StoreError> {
-        Self::open_or(folder, false)
+        let create = false;
+        Self::open_or(folder, create)
     }
 
     fn open_or(folder: &Path, create: bool) -> Result<Self, StoreError> {
@@ -74,7 +76,9 @@ impl Rocks {
         let mut table = rocksdb::BlockBasedOptions::default();
         let cache = rocksdb::Cache::new_lru_cache(CACHE);
         table.set_block_cache(&cache);
-        table.set_bloom_filter(10.0, false);
+        let bits_per_key = 10.0;
+        let block_based = false;
+        table.set_bloom_filter(bits_per_key, block_based);
         table.set_cache_index_and_filter_blocks(true);
         // Partition the indexes and filters. From about 100,000 files on, a single index or filter is larger than its
         // share of the cache. It would then be read, verified and decompressed in full for each key.
@@ -195,7 +199,8 @@ impl Meta for Rocks {
         if !exists.map_err(StoreError::disk("looking for", "meta/kept"))? {
             return Ok(None);
         }
-        let opened = rocksdb::DB::open_for_read_only(&Self::options(), &self.copy, false);
+        let error_if_log_file_exists = false;
+        let opened = rocksdb::DB::open_for_read_only(&Self::options(), &self.copy, error_if_log_file_exists);
         Self::new(opened, &self.copy, self.copy.clone()).map(Some)
     }
 

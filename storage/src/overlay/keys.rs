@@ -2,7 +2,7 @@
 //!
 //! A *pending* change is sequenced but not yet applied. The header of `overlay` explains who adds and removes them.
 
-use crate::meta::key::Key;
+use crate::meta::key::{self, Key};
 use crate::types::LogIndex;
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap};
@@ -64,7 +64,7 @@ impl Keys {
         let was_cached = was_in_old || self.young.contains_key(key);
         // Keys that start with `c` (directory entries for `readdir`) are only read by scans, so they are not cached.
         // Nor is a key that was neither pending nor cached.
-        if (was_pending && key.first() != Some(&b'c')) || was_cached {
+        if (was_pending && key.first() != Some(&key::kind::CHILD)) || was_cached {
             match self.young.get_mut(key) {
                 Some(known) => *known = value.map(detached),
                 None => self.remember(&detached(key), value.map(detached)),

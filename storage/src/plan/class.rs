@@ -10,7 +10,8 @@ use crate::types::{Ino, Time};
 /// Assigns `class` to a new directory whose path is listed in the configuration. Other inodes keep the inherited class.
 pub(super) fn made(scratch: &mut Scratch<'_>, ino: Ino, inode: &mut Inode, class: Option<Class>) {
     if let Some(class) = class.filter(|_| inode.is_dir()) {
-        give(scratch, ino, inode, class, false);
+        let by_hand = false;
+        give(scratch, ino, inode, class, by_hand);
     }
 }
 
@@ -42,7 +43,10 @@ pub(super) fn set(scratch: &mut Scratch<'_>, ino: Ino, class: Option<Class>) -> 
     match class {
         Some(class) if inode.own_class && inode.class == class => {}
         Some(class) if inode.nlink == 0 => inode.class = class,
-        Some(class) => give(scratch, ino, &mut inode, class, true),
+        Some(class) => {
+            let by_hand = true;
+            give(scratch, ino, &mut inode, class, by_hand);
+        }
         None => {
             inode.class = inherited(scratch, ino, &inode)?;
             unmake(scratch, ino, &mut inode);

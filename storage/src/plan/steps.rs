@@ -27,7 +27,7 @@ pub(super) fn all(scratch: &mut Scratch<'_>, steps: &[Step]) -> Result<Reply, St
                 refuse_unless(scratch.entry(*parent, name)?.is_some_and(|entry| entry.ino == *ino))?;
             }
             Step::Record { key, value } => {
-                refuse_unless(key.starts_with(b"mrec/"))?;
+                refuse_unless(key.starts_with(recordings::PREFIX))?;
                 match value {
                     Some(value) => scratch.put(key.clone(), value.clone()),
                     None => scratch.delete(key.clone()),

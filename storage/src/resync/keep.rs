@@ -156,7 +156,7 @@ fn forget_uncommitted(meta: &impl Meta, committed: LogIndex) -> Result<(), Store
 /// Returns the newest change time of any inode, in seconds since 1970.
 fn newest_change(meta: &impl Meta) -> Result<u64, StoreError> {
     let mut newest = 0;
-    meta.scan(b"i", b"i", &mut |_, value| {
+    meta.scan(key::INODES, key::INODES, &mut |_, value| {
         let inode = Inode::decode(&Bytes::copy_from_slice(value));
         newest = newest.max(inode.map_or(0, |inode| inode.ctime.secs));
         true

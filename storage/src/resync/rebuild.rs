@@ -5,7 +5,7 @@ use crate::data::{self, DataFiles};
 use crate::disk::io::Io;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
-use crate::meta::{Change, Meta};
+use crate::meta::{Change, Meta, key};
 use crate::types::{BLOCK, Ino};
 use crate::zeros;
 use bytes::Bytes;
@@ -24,8 +24,8 @@ pub(super) fn checksums<D: Disk, M: Meta>(
 ) -> Result<(), StoreError> {
     tracing::info!("the store may contain an incomplete change; recomputing the checksums of all its files");
     meta.write(vec![Change::DeleteRange(
-        Bytes::from_static(b"b"),
-        Bytes::from_static(b"c"),
+        Bytes::from_static(key::SUMS_START),
+        Bytes::from_static(key::SUMS_END),
     )])?;
     let inos = files.list()?;
     let total = inos.len() as u64;

@@ -262,7 +262,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
         }
         self.counts.changed += 1;
         match (key.first(), key::owner(&key), key::tail_number(&key)) {
-            (Some(b'b'), Some(ino), Some(group)) => self.compare_group(ino, group, &value, old, step),
+            (Some(&key::kind::SUMS), Some(ino), Some(group)) => self.compare_group(ino, group, &value, old, step),
             _ => {
                 step.changes.push(Change::Put(key, value));
                 Ok(())
@@ -273,13 +273,13 @@ impl<D: Disk, M: Meta> Target<D, M> {
     fn remove_key(&mut self, key: Bytes, step: &mut Step) -> Result<(), StoreError> {
         self.counts.changed += 1;
         match (key.first(), key::owner(&key), key::tail_number(&key)) {
-            (Some(b'b'), Some(ino), Some(group)) => {
+            (Some(&key::kind::SUMS), Some(ino), Some(group)) => {
                 self.data.punch(ino, group * GROUP * BLOCK, GROUP * BLOCK)?;
                 if self.meta.get(&key::inode(ino))?.is_none() {
                     self.emptied.insert(ino);
                 }
             }
-            (Some(b'i'), Some(ino), _) => self.data.remove(ino)?,
+            (Some(&key::kind::INODE), Some(ino), _) => self.data.remove(ino)?,
             _ => {}
         }
         step.changes.push(Change::Delete(key));
@@ -370,7 +370,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
 
 /// Returns the inode if the key is a checksum group that lies beyond the largest possible file.
 fn beyond_all_files(key: &[u8]) -> Option<Ino> {
-    let group = key::tail_number(key).filter(|_| key.first() == Some(&b'b'))?;
+    let group = key::tail_number(key).filter(|_| key.first() == Some(&key::kind::SUMS))?;
     key::owner(key).filter(|_| group > GROUP_MAX)
 }
 

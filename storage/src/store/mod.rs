@@ -109,7 +109,9 @@ fn pending_in(pieces: &[Piece], block: u64) -> u64 {
 
 /// If `key` and `value` are the inode record of a directory, returns the inode key of its parent directory.
 fn directory_above(key: &Key, value: &Bytes) -> Option<Key> {
-    let inode = Inode::decode(value).ok().filter(|_| key.first() == Some(&b'i'))?;
+    let inode = Inode::decode(value)
+        .ok()
+        .filter(|_| key.first() == Some(&key::kind::INODE))?;
     inode.is_dir().then(|| key::inode(inode.parent))
 }
 

@@ -191,7 +191,10 @@ impl Session {
 
     pub fn describe(&self, file: &File, verify: bool) -> Result<Item> {
         let mut item = self.describe_content(file.ino, &file.inode, verify)?;
-        item.archived = self.archived(&self.as_file(file, true))?.map(|listed| listed.copy);
+        let is_recording = true;
+        item.archived = self
+            .archived(&self.as_file(file, is_recording))?
+            .map(|listed| listed.copy);
         item.path = file.place.path.clone();
         item.set_state(if self.files.is_written(file.ino) {
             State::Open

@@ -376,9 +376,10 @@ impl Upkeep {
             );
             return Ok(());
         }
+        let dry_run = false;
         if (cause == Cause::Settled || is_abandoned)
             && self.settings.repair_after_failover
-            && matches!(session.repair(ino, &inode, false)?, Outcome::Changed)
+            && matches!(session.repair(ino, &inode, dry_run)?, Outcome::Changed)
         {
             let path = session.files.place_of(ino)?.map(|place| escape(place.path));
             tracing::info!(path, "repaired and sealed an interrupted recording");

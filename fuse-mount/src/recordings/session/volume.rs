@@ -95,7 +95,8 @@ impl Session {
             && let Some(found) = self.find(&path)?.filter(|found| found.ino == ino)
             && self.files.holds_recordings(found.place.parent)?
         {
-            return Ok(Some(self.as_file(&found, true)));
+            let is_recording = true;
+            return Ok(Some(self.as_file(&found, is_recording)));
         }
         let place = match self.linked_place(ino)? {
             None => self.files.place_of(ino)?,
@@ -204,7 +205,8 @@ impl Volume for Session {
     fn recordings(&self, path: &Bytes) -> Result<Option<Vec<File>>> {
         let (mut walk, mut files) = (self.walk(path).map_err(failed)?, Vec::new());
         while let Some(found) = walk.next_file().map_err(failed)? {
-            files.push(self.as_file(&found, true));
+            let is_recording = true;
+            files.push(self.as_file(&found, is_recording));
         }
         let is_directory = self
             .find(path)
