@@ -1,5 +1,7 @@
 //! Repair orders. The active node decides which blocks and keys each replica must replace, and from which peers. That
 //! replica then fetches the data itself, verifies it and writes it.
+//!
+//! `Mended` is the released name for the outcome of writing one repair.
 
 use super::compare::{Difference, Verdict};
 use super::{BATCH, BlockId, Environment, IntegrityError, Write};

@@ -2,6 +2,8 @@
 //!
 //! A block whose checksum is known comes from any peer that has data with that checksum. For any other block the
 //! active node compares all replicas at one log index and orders the repair.
+//!
+//! Two released names appear here: `Rotten` means corrupt, and `Mended` is the outcome of writing one repair.
 
 use super::order::{fetch_block, order_repairs, report_lost_write};
 use super::poll::Poll;

@@ -1,5 +1,7 @@
 //! Handles the handshakes, connections and messages of the peers. It ignores a peer whose store is not the known one
 //! (see `history::store_ids`), or whose data conflicts with this node's (see `history::standing`).
+//!
+//! A *withdrawn* node has left the cluster until its next start (see `Node::withdraw`).
 
 use super::history::relation::Report;
 use super::history::{span, store_ids};

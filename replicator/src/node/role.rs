@@ -7,7 +7,8 @@
 //! A role belongs to a term. It survives a change of term only if this node won the new term and no other leader's
 //! entry lies in between. No other node can have served in that case.
 
-/// The state of the Raft core and the node that the role depends on.
+/// The state of the Raft core and the node that the role depends on. It is the input of `Role::step`, and is unrelated
+/// to the facts for placement or for vip-agent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     pub now_ms: u64,

@@ -2,6 +2,9 @@
 //!
 //! Events mostly just change the node's state. The driver runs a *round* after each group of events, so that one write,
 //! one sync and one message per peer serve all of them. `Phase` describes the three phases.
+//!
+//! A *withdrawn* node has left the cluster until its next start (see `Node::withdraw`). The *gate* tells the FUSE
+//! threads whether they may answer requests (see `write::gate`).
 
 use super::role::Role;
 use super::worker::{ApplyWork, LogWork, queued_bytes};

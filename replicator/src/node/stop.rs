@@ -2,6 +2,8 @@
 //!
 //! The clean-stop mark tells the next start that the log has everything that this node has confirmed. Without the mark,
 //! that start follows the election rules of `raft::unclean_start`.
+//!
+//! A *withdrawn* node has left the cluster until its next start (see `Node::withdraw`).
 
 use super::worker::LogWork;
 use super::{Action, Actions, Node, Shared, election_timeout};
@@ -46,8 +48,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             return (Vec::new(), stopped);
         }
 
-        // End the role first. That fails the waiting requests and ends the delay of new changes, so that `take_output`
-        // gets all of them.
+        // End the role first. That fails the waiting requests. It also stops new entries from staying in the Raft core
+        // to be batched (see `write::linger`), so that `take_output` gets all of them.
         self.end_role();
         self.note_applied();
         self.take_output();
@@ -86,7 +88,9 @@ impl<D: Disk, M: Meta> Shutdown<D, M> {
                 "stopped without the clean-stop mark: this node has not yet caught up after an unclean shutdown"
             ),
         }
-        // If this fails, the next start only stays out of elections for longer than it must.
+        // The store records the longest election timeout that a leader may rely on. If the configured one is shorter,
+        // it can replace that record (see `election_timeout`). If this fails, the next start only stays out of
+        // elections for longer than it must.
         if let Err(error) = election_timeout::on_stop(disk, self.election_ms, now_ms.saturating_sub(self.started_ms)) {
             tracing::warn!(error = chain(&error), "could not record the shorter election timeout");
         }

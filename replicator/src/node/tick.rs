@@ -1,4 +1,7 @@
 //! Handles the passing of time, and the reports of the workers that do the disk I/O.
+//!
+//! A *withdrawn* node has left the cluster until its next start (see `Node::withdraw`). The *gate* tells the FUSE
+//! threads whether they may answer requests (see `write::gate`).
 
 use super::disk::disk_health::{DiskTrouble, Fault};
 use super::worker::{Probe, Report};

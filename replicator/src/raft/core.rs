@@ -198,7 +198,7 @@ impl Peer {
     }
 }
 
-/// The consensus state of one node. `O` reads the log entries that are only on disk.
+/// The consensus state of one node: the Raft core, not vip-agent's. `O` reads the log entries that are only on disk.
 ///
 /// The owner supplies many of the fields that are sent to the peers. `node::Node` sets them all in `node::advertise`.
 pub struct Core<O: OldEntries> {

@@ -75,7 +75,7 @@ struct Mark {
     done: u64,
 }
 
-/// The progress, shared between the task that runs the resync and those that report status.
+/// The progress that status shows. It is shared between the task that runs the resync and those that report status.
 pub struct Shown(Mutex<Progress>);
 
 impl Default for Shown {
@@ -109,7 +109,7 @@ impl Shown {
     }
 
     /// Records that a source has agreed to a pass. That does not show that data will arrive, so a blocked resync stays
-    /// blocked and the pass is not counted.
+    /// blocked. The pass is counted only if the resync is not blocked.
     pub fn begins(&self, source: &str, keys: u64, inodes: u64) {
         let mut inner = self.inner();
         let now_ms = boottime_ms();
@@ -127,6 +127,7 @@ impl Shown {
         }
     }
 
+    /// Records that this node could not mount on its mount point.
     pub fn unmounted(&self) {
         self.inner().unmounted = true;
     }
@@ -157,7 +158,8 @@ const DATA: u64 = 900_000;
 fn position(key: &[u8], inodes: u64) -> u64 {
     let Some(prefix) = key.first() else { return ALL };
     let kinds = key::KINDS.len() as u64 - 1;
-    // The first kind of key holds the checksums, and gets the share `DATA`. The other kinds share the rest equally.
+    // A key's first byte is its kind (see the table in `holdfast_storage::meta::key`). The first kind holds the
+    // checksums, and gets the share `DATA`. The other kinds share the rest equally.
     let at = key::KINDS.partition_point(|kind| kind < prefix) as u64;
     let (begin, len) = match at {
         0 => (0, DATA),
@@ -172,6 +174,9 @@ impl Progress {
     /// ends the pass.
     pub fn has(&mut self, keys: u64, to: &[u8]) {
         let position = position(to, self.inodes);
+        // Each piece covers some share of the work that was left before it. For example, a move from position 600,000
+        // to 700,000 covers a quarter of the remaining 400,000. If half of the pass was done, 0.5 + 0.5 / 4 is done
+        // afterwards. The two estimates below can therefore alternate, and the result never goes back.
         let share_of_rest = match self.position.replace(position) {
             _ if to.is_empty() => 1.0,
             Some(before) if position > before => (position - before) as f64 / (ALL.max(position) - before) as f64,

@@ -9,9 +9,10 @@ use holdfast_storage::types::LogIndex;
 const DELAY_MS_MAX: u64 = 1000;
 /// The batch is released after a pause of this length, because no more entries are expected.
 const QUIET_MS: u64 = 250;
-/// The largest batch. A new active node must apply it before it serves, and that must be quick.
+/// A batch is due once it reaches this size, which its last entries may exceed. A new active node must apply the batch
+/// before it serves, and that must be quick.
 const BATCH_BYTES_MAX: usize = 16 << 20;
-/// A batch is also limited to this fraction of the log, which has to retain it.
+/// A batch is also due once it reaches the size of the log divided by this, because the log has to retain it.
 const SHARE_OF_LOG: u64 = 16;
 /// An entry of this size gains nothing from batching.
 pub(crate) const LARGE: usize = 64 << 10;
@@ -31,7 +32,7 @@ pub struct ApplyBuffer {
     last_missed: Option<LogIndex>,
 }
 
-/// Returns the size of the largest batch for a log of this size.
+/// Returns the size at which a batch becomes due, for a log of this size.
 pub(crate) fn batch_bytes(log_bytes: u64) -> usize {
     usize::try_from(log_bytes / SHARE_OF_LOG).map_or(BATCH_BYTES_MAX, |share| share.min(BATCH_BYTES_MAX))
 }
@@ -182,6 +183,6 @@ mod tests {
         buffer.push(vec![write(100, 10), entry(101, Effect::Check { id: 1, part })], 100);
         assert_eq!(indexes(buffer.due(100, false)), [100, 101]);
         buffer.push(vec![write(102, 10)], 100);
-        assert!(buffer.due(100, false).is_none(), "the hurry was for those before");
+        assert!(buffer.due(100, false).is_none(), "a check makes only its own batch due");
     }
 }

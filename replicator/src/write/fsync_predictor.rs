@@ -1,6 +1,6 @@
 //! Predicts which changes an fsync will follow, so that their sync is already running when the fsync arrives. Other
-//! changes are synced in a group commit a few milliseconds later, so the small writes of many recordings share one
-//! sync.
+//! changes are synced in a group commit after a delay of up to 25 ms (see `group_commit`), so the small writes of many
+//! recordings share one sync.
 
 use holdfast_storage::types::Ino;
 use std::collections::HashMap;
@@ -69,7 +69,7 @@ impl FsyncPredictor {
         pattern.is_some_and(|pattern| pattern.changes == 1 && pattern.single_change_streak >= STREAK_MIN)
     }
 
-    /// Records that a caller waits for an fsync of this file, or of all files.
+    /// Records that a caller waits for an fsync of this file, or of all files, and requests an immediate sync.
     pub fn synced(&mut self, ino: Option<Ino>) {
         self.urgent = true;
         self.new_file_credit = (self.new_file_credit + CREDIT_PER_FSYNC).min(CREDIT_MAX);
@@ -78,7 +78,8 @@ impl FsyncPredictor {
         }
     }
 
-    /// Records an fsync of the file without requesting a sync.
+    /// Records an fsync of the file without requesting a sync. Unlike `synced`, it also suits an fsync that has
+    /// already returned, because the file's changes were committed.
     pub fn was_synced(&mut self, ino: Ino) {
         // Forget all files when the table is full. Most of them are closed, and those still in use return with their
         // next fsync.
@@ -135,7 +136,7 @@ mod tests {
             predictor.synced(Some(database));
             assert!(predictor.take());
             predictor.changed(recording, false);
-            assert!(!predictor.take(), "it is none that was just begun");
+            assert!(!predictor.take(), "an append does not count as a new file");
         }
     }
 
@@ -150,13 +151,16 @@ mod tests {
             assert!(!change(&mut predictor));
             predictor.was_synced(Ino(2));
         }
-        assert!(!change(&mut predictor), "nothing was known of the first one");
+        assert!(
+            !change(&mut predictor),
+            "the change before the first fsync is not counted"
+        );
         predictor.was_synced(Ino(2));
         assert!(change(&mut predictor));
-        assert!(!change(&mut predictor), "the one before wasn't synced");
+        assert!(!change(&mut predictor), "no fsync followed the previous change");
         predictor.was_synced(Ino(2));
         predictor.was_synced(Ino(2));
-        assert!(!change(&mut predictor), "there were two");
+        assert!(!change(&mut predictor), "two changes before one fsync end the streak");
     }
 
     #[test]
@@ -202,6 +206,6 @@ mod tests {
         assert!(predictor.files.len() <= FILES_MAX);
         let _ = predictor.take();
         predictor.changed(Ino(99_999), false);
-        assert!(predictor.take(), "the last ones are known");
+        assert!(predictor.take(), "the most recently synced file is still tracked");
     }
 }

@@ -5,7 +5,7 @@ use super::deadline_clock::DeadlineClock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-/// The part of the node's state that other threads read without a lock.
+/// The request gate: the part of the node's state that other threads read without a lock.
 #[derive(Debug, Default)]
 pub struct Gate {
     lease_until_ms: AtomicU64,

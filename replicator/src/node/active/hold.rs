@@ -14,6 +14,8 @@
 //!    other.
 //!
 //! Rules 1 to 3 apply only if a hold is configured.
+//!
+//! The *gate* tells the FUSE threads whether they may answer requests (see `write::gate`).
 
 use crate::node::Node;
 use crate::node::disk::disk_health::Fault;

@@ -3,6 +3,8 @@
 //! A *promotion* is the step from leader to active node. The daemon sees `Role::Promoting` in the view, mounts the file
 //! system and reports `Command::Mounted`. When it sees `Role::Lost`, it *fences* the role by aborting the mount and
 //! killing the PBX, and reports `Command::Fenced`.
+//!
+//! The *gate* tells the FUSE threads whether they may answer requests (see `write::gate`).
 
 use crate::node::role::{Facts, Role};
 use crate::node::status::view::Failover;

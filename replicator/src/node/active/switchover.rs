@@ -26,7 +26,7 @@ pub enum Step {
     Transferring,
 }
 
-/// The state that a switchover depends on.
+/// The state that a switchover depends on. It is unrelated to the facts for the role, for placement or for vip-agent.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts<'a> {
     pub now_ms: u64,

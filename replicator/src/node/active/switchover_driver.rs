@@ -2,6 +2,8 @@
 //!
 //! An operator orders a switchover with `Command::Switchover`, and `failover` starts one automatically. The header of
 //! `switchover` lists the steps.
+//!
+//! The *gate* tells the FUSE threads whether they may answer requests (see `write::gate`).
 
 use super::findings::placement_node;
 use super::switchover::{Facts, Next, Step, Switchover};

@@ -18,7 +18,8 @@ const REQUEST_TIMEOUT_MS: u64 = 30_000;
 /// After the resync, the receiver has this long to start and fetch the entries.
 const START_TIMEOUT_MS: u64 = 60_000;
 
-/// The entries that receivers will need, by their Raft ids. They are kept as long as the log has room.
+/// The entries that receivers will need, by their Raft ids. They are kept as long as the log has room. This
+/// is unrelated to the kept versions of recordings, and to the kept state of a store that is being resynced.
 #[derive(Default)]
 pub struct Kept(Mutex<BTreeMap<u64, Keep>>);
 

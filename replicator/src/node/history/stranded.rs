@@ -82,6 +82,7 @@ fn write_times<D: Disk>(log: &LogReader<D>, from: u64, end: u64) -> Result<Vec<u
     let decoded = entries
         .iter()
         .filter_map(|entry| Entry::decode(entry.index, &entry.data).ok());
+    // A key that starts with `i` is an inode's record (see the table in `holdfast_storage::meta::key`).
     let time_of = |effect: Effect| match effect {
         Effect::Put { key, value } if key.first() == Some(&b'i') => Some(unix_ms(Inode::decode(&value).ok()?.ctime)),
         _ => None,

@@ -65,7 +65,8 @@ impl Checks {
     }
 }
 
-/// The check entry that marks the end of a resync. It asks for no keys.
+/// The check entry that marks the end of a resync. It asks for no keys, because it begins above every key (see the
+/// table in `holdfast_storage::meta::key`).
 pub fn end_mark() -> CheckPart {
     CheckPart::Meta {
         from: Bytes::from_static(b"\xff"),

@@ -1,4 +1,7 @@
 //! Builds the view, which is all that the rest of the daemon sees of the node.
+//!
+//! A *withdrawn* node has left the cluster until its next start (see `Node::withdraw`). The *gate* tells the FUSE
+//! threads whether they may answer requests (see `write::gate`).
 
 use super::view::{PeerView, View};
 use crate::id::NodeId;

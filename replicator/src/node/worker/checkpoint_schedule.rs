@@ -8,7 +8,8 @@ const DIRTY_FILES_MAX: usize = 4096;
 /// A checkpoint is due at this many bytes to redo, whatever the log's size. Recovery redoes about 300 MiB a second.
 const REDO_BYTES: u64 = 128 << 20;
 
-/// The state at one poll. Sizes are bytes of the log.
+/// The measurements that the checkpoint worker takes at one poll, and passes to `CheckpointSchedule::look`.
+/// Sizes are bytes of the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Look {
     /// The bytes of the log that are in use.
@@ -47,7 +48,7 @@ impl CheckpointSchedule {
         }
     }
 
-    /// Records that a write waits for room in the log.
+    /// Records that a write waits for room in the log, which makes a checkpoint due at the next poll.
     pub fn starve(&mut self) {
         self.is_log_full = true;
     }
@@ -55,7 +56,8 @@ impl CheckpointSchedule {
     /// Counts one poll, and returns `Some` if a checkpoint is due.
     pub fn look(&mut self, look: Look) -> Option<Due> {
         self.polls += 1;
-        // These limits keep redo and the catch-up after a resync short, and free log space in time.
+        // These limits keep redo and the catch-up after a resync short, and free log space in time: a quarter
+        // of the log to redo, or nine tenths of it in use.
         let is_busy = look.to_redo > (self.log_total / 4).min(REDO_BYTES)
             || look.used > self.log_total / 10 * 9
             || look.dirty_files > DIRTY_FILES_MAX;
@@ -63,6 +65,7 @@ impl CheckpointSchedule {
             return None;
         }
         self.polls = 0;
+        // Entries are retained for resyncs only while no write waits and a quarter of the log is free.
         Some(Due {
             needs_room: std::mem::take(&mut self.is_log_full) || look.used > self.log_total / 4 * 3,
         })

@@ -1,4 +1,9 @@
 //! Inspects and repairs blocks and keys between two batches of the apply worker, when nothing else changes the store.
+//! Snapshots are taken here too, because they need the same pause.
+//!
+//! The applier's names are released ones: `look` compares a block with its checksum, to *mend* is to repair, and
+//! `Mended` is the outcome of one repair. `Since` lists what later entries have changed, which a repair must not
+//! overwrite.
 
 use crate::node::{ReplyTo, Shared};
 use holdfast_storage::apply::Applier;
@@ -80,8 +85,9 @@ pub(super) fn run<D: Disk, M: Meta>(
     Ok(())
 }
 
-/// Returns what the entries after `as_of` have changed. Returns `None` if that is too much, or if the log cannot be
-/// read. A read error is no reason to stop applying, so it is only logged.
+/// Returns what the entries after `as_of` have changed. Returns `None` if they exceed the limits of `Since::read`, or
+/// if the log lacks them or cannot be read. The caller then skips the repair, and reports `Mended::Changed`. A read
+/// error is no reason to stop applying, so it is only logged.
 fn changes_between<D: Disk>(log: &LogReader<D>, as_of: LogIndex, applied: LogIndex) -> Option<Since> {
     Since::read(log, as_of, applied).unwrap_or_else(|error| {
         tracing::warn!(%as_of, error = chain(&error), "cannot read the later changes from the log; the repair is postponed");
