@@ -125,7 +125,8 @@ async fn repair_by_checksum(env: &impl Environment, blocks: &[BlockId], repaired
 /// Asks the active node to compare the blocks on all replicas and to order their repair. It then inspects them again,
 /// because only that shows the result.
 async fn repair_by_comparison(env: &impl Environment, blocks: &[BlockId], repaired: &mut Repaired) {
-    let examined = request_examination(env, blocks, false).await;
+    let divergent_too = false;
+    let examined = request_examination(env, blocks, divergent_too).await;
     let reason = examined.err().unwrap_or(IntegrityError::NoIntactReplica);
     let states = match env.inspect(blocks.to_vec()).await {
         Ok(states) => states,
@@ -159,7 +160,8 @@ pub async fn watch_unverified(env: &impl Environment, unverified: &Unverified) {
             if !applies() {
                 break;
             }
-            if let Err(why) = request_examination(env, batch, true).await {
+            let divergent_too = true;
+            if let Err(why) = request_examination(env, batch, divergent_too).await {
                 tracing::warn!(%why, "comparing the unverified blocks failed; trying again later");
                 break;
             }

@@ -90,13 +90,15 @@ impl<D: Disk, M: Meta> Shared<D, M> {
     /// Writes what the next start must know even if no peer is reachable (see `history::lineage_files`). The driver
     /// calls this once a second, on a thread that may wait for the disk.
     pub fn record_lineage(&self) -> Result<(), StoreError> {
-        self.save_lineage(false)
+        let is_final = false;
+        self.save_lineage(is_final)
     }
 
     /// Does what `record_lineage` does, and postpones nothing. The driver calls this before the node stops.
     #[doc(hidden)]
     pub fn record_lineage_at_stop(&self) -> Result<(), StoreError> {
-        self.save_lineage(true)
+        let is_final = true;
+        self.save_lineage(is_final)
     }
 
     fn save_lineage(&self, is_final: bool) -> Result<(), StoreError> {

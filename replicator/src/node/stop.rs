@@ -53,14 +53,15 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.end_role();
         self.note_applied();
         self.take_output();
-        self.release_entries(true);
+        let at_once = true;
+        self.release_entries(at_once);
         self.publish_now();
 
         // Write every buffered entry before the log worker ends. The clean-stop mark may claim only what the log has.
         self.actions
             .push(Action::Log(LogWork::Persist(self.group_commit.rest())));
         self.actions.push(Action::Log(LogWork::End));
-        self.hand_to_apply(true);
+        self.hand_to_apply(at_once);
         let shutdown = Shutdown {
             shared: self.shared.clone(),
             clean_end: self.core.clean_end(),

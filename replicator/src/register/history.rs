@@ -57,7 +57,8 @@ pub(super) fn take(node: &impl Environment, theirs: &Orders) -> bool {
         }
         // A copy without a history takes the first one that it hears of (rule 4).
         if own == 0 && theirs.history != 0 {
-            node.assign_history(theirs.history, true);
+            let keeps_orders = true;
+            node.assign_history(theirs.history, keeps_orders);
         }
     }
     node.merge(theirs);

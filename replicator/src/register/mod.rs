@@ -351,7 +351,8 @@ pub fn hear(node: &impl Environment, status: &NodeStatus) -> bool {
 
 /// Adds the orders to the facts that are sent to vip-agent. `facts.node` must name this node.
 pub fn with_orders(facts: LeaseFacts, copy: &Orders) -> LeaseFacts {
-    with_intent(facts, copy, false)
+    let is_restoring = false;
+    with_intent(facts, copy, is_restoring)
 }
 
 /// Does what [`with_orders`] does. `is_restoring` is the one order that the register does not have.

@@ -70,7 +70,8 @@ impl<'a, E: Environment> Turn<'a, E> {
             node,
             key: key(job, &node.own_name()),
         };
-        if let Err(failures) = exchange(node, &record(node, &turn.key, true, String::new()), QUORUM).await {
+        let is_claimed = true;
+        if let Err(failures) = exchange(node, &record(node, &turn.key, is_claimed, String::new()), QUORUM).await {
             tracing::warn!(
                 job,
                 why = failures.join("; "),
@@ -86,13 +87,15 @@ impl<'a, E: Environment> Turn<'a, E> {
     pub async fn renew(&self) -> Infallible {
         loop {
             self.node.pause(RENEW_EVERY_MS).await;
-            record(self.node, &self.key, true, String::new());
+            let is_claimed = true;
+            record(self.node, &self.key, is_claimed, String::new());
         }
     }
 }
 
 impl<E: Environment> Drop for Turn<'_, E> {
     fn drop(&mut self) {
-        record(self.node, &self.key, false, String::new());
+        let is_claimed = false;
+        record(self.node, &self.key, is_claimed, String::new());
     }
 }

@@ -64,9 +64,10 @@ pub fn offer_request<D: Disk, M: Meta>(
     own: &Source<'_, D, M>,
     given_up: &GivenUp,
 ) -> Result<BeginRequest, ResyncError> {
+    let has_begun = false;
     Ok(BeginRequest {
         span_ends: ancestry::span_ends(&own.store.ancestry().with_log(own.log)?),
-        ..begin_request(given_up, false)
+        ..begin_request(given_up, has_begun)
     })
 }
 

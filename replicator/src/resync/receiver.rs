@@ -264,7 +264,8 @@ impl<D: Disk> Receiver<D> {
         let hashes = target.hashes()?;
         let record = stored_relations(&self.disk, &target.given_up().store)?.remove(&source.0);
         let relation = record.unwrap_or_default().relation;
-        ancestry::check(history, &ancestry, &begun, relation, true).map_err(Stop::Retry)?;
+        let is_trusted = true;
+        ancestry::check(history, &ancestry, &begun, relation, is_trusted).map_err(Stop::Retry)?;
         ancestry::check_log(history, &Fingerprints { ancestry, hashes }, &begun).map_err(Stop::Retry)?;
         if !target.begin_from(origin)? {
             return Err(Stop::Retry(ResyncError::OtherHistory));

@@ -174,10 +174,11 @@ impl Progress {
     /// ends the pass.
     pub fn has(&mut self, keys: u64, to: &[u8]) {
         let position = position(to, self.inodes);
+        let previous_position = self.position.replace(position);
         // Each piece covers some share of the work that was left before it. For example, a move from position 600,000
         // to 700,000 covers a quarter of the remaining 400,000. If half of the pass was done, 0.5 + 0.5 / 4 is done
         // afterwards. The two estimates below can therefore alternate, and the result never goes back.
-        let share_of_rest = match self.position.replace(position) {
+        let share_of_rest = match previous_position {
             _ if to.is_empty() => 1.0,
             Some(before) if position > before => (position - before) as f64 / (ALL.max(position) - before) as f64,
             // The position does not advance within one long file, so estimate from the number of keys. Do the same for

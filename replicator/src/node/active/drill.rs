@@ -37,7 +37,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if !matches!(self.role, Role::Active { .. }) || !self.may_answer() {
             return Err(DrillError::NotActive);
         }
-        if self.decide_switchover(None, false).is_err() {
+        let force = false;
+        if self.decide_switchover(None, force).is_err() {
             return Err(DrillError::NoStandby);
         }
         if let Some(peer) = self.config.peers().find(|peer| !self.core.could_vote(peer.0, now_ms)) {

@@ -130,7 +130,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 self.moves.failback_ms = Some(now_ms);
             }
             // Count the switchover as failed until it succeeds, so that the pause applies however it ends.
-            self.moves.note_outcome(false, now_ms);
+            let has_moved = false;
+            self.moves.note_outcome(has_moved, now_ms);
             self.begin_switchover(to, why, facts, None);
         }
     }

@@ -225,12 +225,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 self.lose_role();
             }
             Next::Stay(why) => {
-                self.moves.note_outcome(false, self.now.boot_ms);
+                let has_moved = false;
+                self.moves.note_outcome(has_moved, self.now.boot_ms);
                 self.role = Role::Active { term: self.role.term() };
                 running.finish(Err(SwitchoverError::Abandoned(why)));
             }
             Next::Ended { taken: true } => {
-                self.moves.note_outcome(true, self.now.boot_ms);
+                let has_moved = true;
+                self.moves.note_outcome(has_moved, self.now.boot_ms);
                 running.finish(Ok(self.name(to)));
             }
             Next::Ended { taken: false } => running.finish(Err(SwitchoverError::NotTaken(self.name(to)))),

@@ -144,7 +144,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.sequencer.urgency.now();
         }
         self.checks.running.insert(id, results);
-        self.core.tell_commits(true);
+        let at_once = true;
+        self.core.tell_commits(at_once);
         Ok(index)
     }
 

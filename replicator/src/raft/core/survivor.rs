@@ -168,7 +168,8 @@ impl<O: OldEntries> Core<O> {
             let id = self.config.id;
             let now_ms = self.now_ms;
             self.lease.answered(self.term(), id, now_ms, 0, now_ms);
-            self.on_vip_gated_flag(id, MessageType::MsgHeartbeatResponse, now_ms, false);
+            let is_gated = false;
+            self.on_vip_gated_flag(id, MessageType::MsgHeartbeatResponse, now_ms, is_gated);
         }
     }
 }
