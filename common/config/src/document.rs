@@ -24,7 +24,9 @@ pub(crate) struct Document {
     pub(crate) text: String,
     /// `None` if the file's syntax is too broken to check its values.
     table: Option<toml::Table>,
+    /// The byte offset in `text` of each key and list element.
     offsets: HashMap<String, usize>,
+    /// The byte offset of each line after the first.
     line_starts: Vec<usize>,
     errors: RefCell<Errors>,
 }

@@ -116,6 +116,7 @@ pub fn with_binds(file: &Path, text: &str, binds: &[PathBuf]) -> Result<(String,
     with_directories(file, text, binds, ("binds", |unit| &unit.binds))
 }
 
+/// The name of a unit's list of directories, and the function that reads this list from a unit.
 type DirectoryKey = (&'static str, fn(&crate::Unit) -> &Vec<PathBuf>);
 
 fn with_directories(
@@ -214,6 +215,7 @@ fn parse(document: &Document) -> Result<DocumentMut, ConfigError> {
     parsed.map_err(|error| document.expected("syntax", "a TOML file", error.message()))
 }
 
+/// Returns the edited text with its configuration, or the first error in it.
 fn checked(file: &Path, text: &DocumentMut) -> Result<(String, Config), ConfigError> {
     let text = text.to_string();
     let config = check::config(&Document::of(file, &text))?;

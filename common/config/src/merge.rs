@@ -1,4 +1,7 @@
 //! Copies the shared sections of one node's file into another's. The target keeps its own keys, comments and layout.
+//!
+//! A setting is *shared* if `holdfast config apply` distributes it; see `settings::is_shared`. In `toml_edit`, the
+//! *decor* of an item is the whitespace and comments around it, and a table's *position* decides where it is written.
 
 use std::mem::take;
 use std::path::Path;
@@ -17,6 +20,7 @@ pub fn with_shared(file: &Path, text: &str, source: &str) -> Result<String, Conf
     let (own, theirs) = (Document::of(file, text), Document::of(file, source));
     let wanted = shared_settings(&theirs)?;
     let (mut target, mut source) = (editable(&own)?, editable(&theirs)?);
+    // If the target's own settings are invalid, every section counts as different.
     let present = shared_settings(&own).ok();
     let differs = |section: &str| {
         let differs = |present| settings::differing(present, &wanted).any(|key| settings::section(key) == section);
@@ -26,6 +30,7 @@ pub fn with_shared(file: &Path, text: &str, source: &str) -> Result<String, Conf
         trailing: text_of(Some(target.trailing())),
         own_text: text,
         orphans: String::new(),
+        // This lies after every existing table, and leaves room for the appended ones.
         end: isize::MAX / 2,
     };
     copy_priorities(&mut target, &mut source);
@@ -49,11 +54,13 @@ pub fn with_shared(file: &Path, text: &str, source: &str) -> Result<String, Conf
     }
     target.set_trailing(merge.trailing + &merge.orphans);
     let merged = target.to_string();
+    // Read the result again, to make sure that the edits have produced the wanted settings.
     if let Ok(found) = shared_settings(&Document::of(file, &merged))
         && let Some(key) = settings::differing(&found, &wanted).next()
     {
         return Err(own.wrong(key, "cannot be changed automatically", "edit it in this file"));
     }
+    // If no shared setting had to change, the text stays exactly as it was.
     Ok(if present == Some(wanted) {
         text.to_owned()
     } else {
@@ -61,6 +68,7 @@ pub fn with_shared(file: &Path, text: &str, source: &str) -> Result<String, Conf
     })
 }
 
+/// Copies the keys of `[cluster]` that concern priorities: each node's priority, the failback and the rate limit.
 fn copy_priorities(target: &mut DocumentMut, source: &mut DocumentMut) {
     let copy = |target: &mut dyn TableLike, source: &dyn TableLike, key| match source.get(key).and_then(Item::as_value)
     {
@@ -90,6 +98,7 @@ fn shared_settings(document: &Document) -> Result<Settings, ConfigError> {
     Ok(settings)
 }
 
+/// Returns the document in a form that can be edited, or the first error that it has recorded.
 fn editable(document: &Document) -> Result<DocumentMut, ConfigError> {
     document.finish()?;
     let parsed = document.text.parse::<DocumentMut>();
@@ -107,6 +116,7 @@ struct Merge<'a> {
 }
 
 impl Merge<'_> {
+    /// Makes the table `name` like `source`: updates it, adds it, or removes it if there is no source.
     fn section(&mut self, root: &mut Table, name: &str, source: Option<Table>) {
         match (root.get_mut(name).and_then(table_mut), source) {
             (Some(target), Some(source)) => self.update(target, &source, name),
@@ -155,8 +165,11 @@ impl Merge<'_> {
         }
     }
 
+    /// Gives `target` the keys and values of `source`, except for `OWN_KEY`, which may differ between the nodes.
     fn update(&mut self, target: &mut Table, source: &Table, section: &str) {
         let is_own = |name: &str| format!("{section}.{name}") == OWN_KEY;
+        // Remove the keys that the source lacks. Their comments move to the next key that stays, or else to the end of
+        // the file.
         let mut comments = String::new();
         for name in target.iter().map(|(name, _)| name.to_owned()).collect::<Vec<_>>() {
             let is_kept = source.contains_key(&name) || is_own(&name);
@@ -214,6 +227,7 @@ impl Merge<'_> {
         ));
     }
 
+    /// Drops a removed table, but keeps its comments for the end of the file.
     fn discard(&mut self, mut table: Table) {
         let above = comment_lines(&text_of(table.decor().prefix()));
         if !above.is_empty() {
@@ -230,6 +244,7 @@ fn set(table: &mut Table, key: &Key, item: &Item) {
     let Ok(mut value) = item.clone().into_value() else {
         return;
     };
+    // Values are compared after parsing, so that another spelling of the same value is left alone.
     let meaning = |item: &Item| {
         format!("v = {}", item.clone().into_value().ok()?)
             .parse::<toml::Table>()

@@ -15,6 +15,7 @@ pub fn same_network(one: IpAddr, prefix: u8, other: IpAddr) -> bool {
 /// Returns true for the network address and the IPv4 broadcast address, which no machine can have.
 pub(crate) fn is_reserved(address: IpAddr, prefix: u8) -> bool {
     let host_bits = width(address) - prefix;
+    // A network of one or two addresses, such as a /32 or a /31, reserves none.
     if host_bits < 2 {
         return false;
     }

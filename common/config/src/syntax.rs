@@ -49,6 +49,7 @@ pub(crate) fn parse(text: &str) -> Parsed {
         if !can_skip {
             break None;
         }
+        // Overwrite the wrong line with spaces and parse again. The offsets of the other lines stay the same.
         text.replace_range(extent.clone(), &" ".repeat(extent.len()));
     };
     Parsed {
@@ -66,6 +67,7 @@ fn line_around(text: &str, offset: usize) -> Range<usize> {
 
 /// Returns the full key that `line` assigns, if the text before it is valid and the line has the form `name = …`.
 fn assigned_key(before: &str, line: &str) -> Option<String> {
+    // To learn which table the line is in, put a marker key in its place and see where the parser finds that.
     const MARKER: &str = "-marker-";
     let name = line.split_once('=')?.0.trim();
     let marked = format!("{before}{MARKER} = 0");
@@ -80,6 +82,7 @@ fn is_complete(line: &str) -> bool {
     count(['[', '{']) == count([']', '}']) && !line.contains("\"\"\"") && !line.contains("'''")
 }
 
+/// Builds the message for a syntax error, with advice for the most likely cause.
 fn explain(parser_message: &str, line: &str, is_assignment: bool) -> String {
     let got = crate::document::shorten(line);
     let expected = if parser_message.contains("recurs") {
@@ -110,6 +113,7 @@ fn is_invisible(c: char) -> bool {
     !matches!(c, ' ' | '\t') && (c.is_whitespace() || c.is_control() || matches!(c, '\u{200b}' | '\u{feff}'))
 }
 
+/// Finds the positions of the keys and strings. The result is empty if the text is not valid TOML.
 fn locate(text: &str) -> Parsed {
     let mut parsed = Parsed {
         table: None,

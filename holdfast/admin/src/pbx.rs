@@ -1,5 +1,13 @@
 //! Judges from the cluster's status whether the PBX works, could start again or has stopped. The procedures and the
-//! `holdfast pbx` commands share these functions. `outcome` explains the `State` that they return.
+//! `holdfast pbx` commands share these functions.
+//!
+//! A *critical* unit is one whose failure can cause a failover. A *survey* is vip-agent's periodic check of the
+//! installed software. Several functions return an `outcome::State`, which tells a waiting command how to go on:
+//! - `Good` is the wanted state, which must last for a moment.
+//! - `Settled` means that there is nothing to wait for. `State::MET` is `Settled` without a text.
+//! - `Starting` means progress of any kind, even towards a stop.
+//! - `Stalled` means "not yet". `State::once(condition, why)` is `MET` if the condition holds, and otherwise `Stalled`.
+//! - `Failed` ends the wait with an error.
 
 use std::path::Path;
 use std::time::Duration;
@@ -28,7 +36,8 @@ const PREVENTS_START: [Finding; 4] = [
 /// The longest wait for a new check of the software, which vip-agent makes every five seconds. If a check hangs, the
 /// last result is used.
 const SURVEYED_WITHIN: Duration = Duration::from_secs(15);
-/// The longest wait for the nodes to start and catch up. A node that needs longer is then shown as it is.
+/// The longest wait for the nodes to start and catch up. After that, the status is returned even if a node is not
+/// ready.
 const SETTLED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Returns the report of the active node's vip-agent.
@@ -36,21 +45,22 @@ fn agent<'a>(cluster: &'a Cluster<'_>) -> Option<&'a AgentReport> {
     cluster.active()?.agent()
 }
 
-/// Returns true if the active node's critical units are healthy, or if the cluster has none.
+/// Returns true if the active node's agent reports no unhealthy critical unit, or if the cluster has neither a VIP nor
+/// units.
 pub fn is_working(cluster: &Cluster<'_>) -> bool {
     !cluster.status.needs_agent || agent(cluster).is_some_and(is_healthy)
 }
 
 /// Returns the status once the active node has checked its software again, so that it shows an update that has only
-/// just ended. There is no wait unless the PBX works.
+/// just ended. If there are no units, or a critical one is unhealthy, it returns the first status at once.
 pub async fn surveyed_status(daemon: &Daemon) -> Result<ClusterStatus> {
     let began = Stopwatch::start();
     let mut asked_unix_ms = None;
     loop {
         let status = daemon.cluster().await?;
         let is_stale = Cluster::of(&status).active().is_some_and(|node| {
-            // A check is stale if it began before the first status, by that node's clock. 0 means that its time is
-            // unknown.
+            // A check is stale if it began before this function first saw the active node's status, by that node's
+            // clock. The range starts at 1, because 0 means that the time of the check is unknown.
             let earlier = 1..*asked_unix_ms.get_or_insert(node.status.unix_ms);
             (node.agent()).is_some_and(|agent| {
                 !agent.units.is_empty() && is_healthy(agent) && earlier.contains(&agent.surveyed_unix_ms)
@@ -109,7 +119,8 @@ pub fn obstacle_to_start(cluster: &Cluster<'_>) -> Option<String> {
 
 /// Judges whether a command has succeeded: the PBX serves, unless an operator keeps it stopped or there is none.
 ///
-/// Unlike `service`, this does not give up when the PBX fails on one node, because it may yet serve on another.
+/// Unlike `service`, this does not give up when the PBX fails on one node, because it may yet serve on another. If the
+/// unfinished upgrade of a critical unit keeps the PBX down, that is given as the reason.
 pub(crate) fn serves(cluster: &Cluster<'_>) -> State {
     let is_upgrading = |agent: &AgentReport, notice: &Notice| {
         notice.id == Kind::UpgradeUnfinished
@@ -149,6 +160,7 @@ fn is_stopped(agent: &AgentReport) -> bool {
 /// Waits for the effect of an operator's order, and then prints `done`.
 async fn wait(socket: &Path, show: Show<'_>, done: &str, judge: impl Fn(&Cluster<'_>) -> State) -> Result<()> {
     let mut has_units = true;
+    // `Step::PATIENCE` is how long the state may stay `Stalled`.
     let waited = Waiter::for_start(Step::PATIENCE).run(socket, show, |cluster| {
         has_units = cluster.status.needs_agent && agent(cluster).is_none_or(|agent| !agent.units.is_empty());
         if has_units { judge(cluster) } else { State::MET }
@@ -165,10 +177,12 @@ async fn wait(socket: &Path, show: Show<'_>, done: &str, judge: impl Fn(&Cluster
 /// after a plain start.
 pub async fn wait_until_running(socket: &Path, restart: u64, show: Show<'_>, done: &str) -> Result<()> {
     let judge = |cluster: &Cluster<'_>| match (agent(cluster), serves(cluster)) {
+        // The agent has not carried out the restart yet, so a PBX that serves is still the old one.
         (Some(agent), _) if agent.restart_revision < restart => match has_stopped(cluster) {
             State::Settled(_) => State::Stalled("the PBX has not been restarted".to_owned()),
             stopping => stopping,
         },
+        // `serves` does not give up on a failed PBX, but this wait does once the agent reports the failure.
         (Some(agent), State::Stalled(why)) if agent.pbx_failed => State::Failed(why),
         // The operator has asked for a running PBX, so one that is kept stopped does not count as success.
         (_, State::Settled(why)) => State::Stalled(why),

@@ -1,4 +1,7 @@
 //! Runs the units' `check_command` and probes for `holdfast migrate`, `holdfast config update` and `holdfast doctor`.
+//!
+//! A *profile* describes one kind of PBX, with its units and the scripts that they run; see docs/profiles.md. A
+//! *critical* unit is one whose failure can cause a failover.
 
 use std::path::Path;
 
@@ -11,8 +14,8 @@ use tempfile::TempDir;
 
 use crate::escape;
 
-/// Copies files that are not installed yet into a temporary directory, so that they can be run. It is next to the
-/// configuration, where the files will be later, because a hardened server runs no program from /tmp.
+/// Copies files that are not installed yet into a temporary directory, so that they can be run. A hardened server runs
+/// no program from /tmp, so that directory is created next to the configuration, where the files will be later.
 fn copy_to_run(config: &Config, future_files: &[SharedFile]) -> Result<TempDir> {
     let mut builder = tempfile::Builder::new();
     let copy = match config.file.parent().filter(|_| !future_files.is_empty()) {

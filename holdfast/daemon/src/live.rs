@@ -3,6 +3,9 @@
 //!
 //! The rest of `Current::config` keeps the values from the daemon's start, with two exceptions. `holdfast config apply`
 //! changes the classes, and a daemon that has started without a VIP and units can adopt them once.
+//!
+//! The *membership* is the nodes' addresses, ports and `removed` flags, together with a revision. A node *adopts* a
+//! peer's newer membership by writing it into its own file.
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
@@ -41,9 +44,12 @@ pub(crate) struct Live {
     fault: Mutex<Option<(String, u64)>>,
     /// Why a peer's membership could not be adopted, and since when.
     adoption_fault: Mutex<Option<(String, u64)>>,
+    /// True while `adopt` writes a peer's membership into the file, or waits after a failure to do so.
     adopting: AtomicBool,
     /// The fingerprint of the key with which each peer has called from its configured address, by its name.
     callers: Mutex<BTreeMap<String, String>>,
+    /// The configuration that `adopt_vip_and_units` has put into effect. It is unrelated to the adoption of a
+    /// membership.
     adopted: OnceLock<Arc<Config>>,
     /// The mount's copy of `Current::config.classes`.
     pub(crate) classes: SharedClasses,

@@ -1,5 +1,12 @@
-//! This node's settings, its identity in the cluster and the handle of its replica. `LocalNode` has no state of its
-//! own.
+//! This node's settings, its identity in the cluster and the handle of its replica. The only state that `LocalNode`
+//! owns is the number of running drills.
+//!
+//! There are three views of the configuration:
+//! - `config` is the one with which the replica was started.
+//! - `running()` adds the VIP and the units that the daemon has adopted since then.
+//! - `live.current().config` also has the settings that the daemon reloads, such as the peers' addresses.
+//!
+//! A node's id is its position in `cluster.nodes` plus one.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -22,12 +29,13 @@ pub(crate) struct LocalNode {
     pub(crate) handle: Handle,
     /// The version of the replication protocol that this daemon speaks.
     pub(crate) protocol: u32,
-    /// The number of drills that this node is conducting.
+    /// The number of drills that this node is conducting. A drill is a failover that `holdfast drill` causes as a test.
     pub(crate) drills: AtomicUsize,
 }
 
 impl LocalNode {
-    /// Returns `config`, with the VIP and the units that the daemon has adopted since its start.
+    /// Returns the configuration with the VIP and the units that are in effect. That is `config`, unless the daemon has
+    /// started without either and has *adopted* them from the file later, as it does during a migration.
     pub(crate) fn running(&self) -> Arc<Config> {
         self.live.adopted().unwrap_or_else(|| self.config.clone())
     }
@@ -37,8 +45,9 @@ impl LocalNode {
         config.vip.is_some() || !config.units.is_empty()
     }
 
-    /// Updates the relation with a peer from its status. If the two conflict, clears the membership, the configuration
-    /// id and the operator's orders in that status, so that this node does not adopt them.
+    /// Filters a status that a peer has sent, and updates the *relation*: how the peer's store relates to this node's.
+    /// If the two conflict, it clears the membership, the id of the peer's configuration and the operator's orders in
+    /// that status, so that this node does not adopt them.
     pub(crate) fn screen(&self, from: NodeId, status: &mut NodeStatus) {
         self.for_exchange(&self.view()).screen(from, status);
     }
@@ -53,7 +62,8 @@ impl LocalNode {
             .collect()
     }
 
-    /// Returns the names of the nodes that may run the PBX.
+    /// Returns the names of the nodes that may run the PBX: the members with a priority above 0, or only this node
+    /// while it serves alone.
     pub(crate) fn servers(&self) -> Vec<String> {
         if self.view().alone {
             return vec![self.node().name.clone()];
@@ -96,6 +106,7 @@ impl LocalNode {
         groups.iter().map(|nodes| self.names_of(nodes).join("+")).collect()
     }
 
+    /// Returns the name of the node with this id, or an empty string if there is no such node.
     pub(crate) fn name_of(&self, id: u64) -> String {
         let node = usize::try_from(id)
             .ok()

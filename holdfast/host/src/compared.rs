@@ -1,5 +1,8 @@
 //! Reads and replaces a unit's local files that should be equal on all nodes (`Unit::compared`), for
 //! `holdfast pbx sync`.
+//!
+//! A *tree* is one compared path with everything below it, as a list of entries. Each entry's path is relative to the
+//! tree's root, which has the empty path.
 
 use std::ffi::OsStr;
 use std::io::{self, Read as _, Write as _};
@@ -31,6 +34,7 @@ fn compared(config: &Config) -> impl Iterator<Item = (String, PathBuf)> {
     config.own_units().iter().flat_map(|unit| unit.compared())
 }
 
+/// Fails for a path that must not be copied between the nodes.
 fn ensure_copyable(config: &Config, path: &Path) -> Result<()> {
     let replicated = config
         .units
@@ -50,6 +54,7 @@ fn ensure_copyable(config: &Config, path: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Returns the path of an entry in the tree at `root`.
 fn below(root: &RootedPath, entry: &Entry) -> RootedPath {
     match entry.path.is_empty() {
         true => root.clone(),
@@ -85,11 +90,12 @@ fn is_link_to_replicated(config: &Config, path: &Path) -> bool {
     links::leads_into(path, &replicated)
 }
 
-/// Returns true if these entries are those of a link that stands for itself.
+/// Returns true if the tree is a symbolic link that is copied as a link; see `is_link_to_replicated`.
 fn is_link(entries: &[Entry]) -> bool {
     entries.first().is_some_and(|root| kind(root) == FileType::Symlink)
 }
 
+/// Opens the root of a tree. With `is_link`, a symbolic link at `path` is not followed.
 fn open_root(path: &Path, is_link: bool) -> Result<RootedPath> {
     Ok(match path.file_name().filter(|_| is_link) {
         Some(name) => RootedPath::anywhere(&path.with_file_name(""))?.join(name),
@@ -140,6 +146,7 @@ fn read_tree(root: &RootedPath, room: &mut usize) -> Result<Vec<Entry>> {
     Ok(entries)
 }
 
+/// Reads the compared paths of this node's units.
 pub fn read(config_file: &Path) -> Result<Files> {
     let config = load(config_file)?;
     Ok(Files {
@@ -156,6 +163,7 @@ pub(crate) fn read_all(config: &Config, paths: impl Iterator<Item = (String, Pat
         let entries = ensure_copyable(config, &path)
             .and_then(|()| open_root(&path, is_link))
             .and_then(|root| read_tree(&root, &mut left));
+        // A tree that is refused is not sent, so it uses no room.
         room = if entries.is_ok() { left } else { room };
         Tree {
             key,
@@ -177,6 +185,7 @@ pub(crate) fn read_all(config: &Config, paths: impl Iterator<Item = (String, Pat
     paths.map(tree).collect()
 }
 
+/// Replaces this node's compared paths with another node's trees. The paths come from this node's own configuration.
 pub fn write(config_file: &Path, files: &Files) -> Result<Written> {
     let (config, mut trees) = (load(config_file)?, Vec::new());
     for tree in &files.trees {
@@ -192,6 +201,7 @@ pub fn write(config_file: &Path, files: &Files) -> Result<Written> {
     write_all(&config, &trees)
 }
 
+/// Returns true if this node has an equal tree at the same path.
 pub(crate) fn is_present(tree: &Tree) -> bool {
     let root = open_root(tree.path.as_ref(), is_link(&tree.entries));
     root.and_then(|root| read_tree(&root, &mut { BYTES_MAX }))
@@ -226,7 +236,8 @@ pub(crate) fn write_all(config: &Config, trees: &[(PathBuf, &Tree)]) -> Result<W
     Ok(Written { kept_in })
 }
 
-/// With `replaces_link`, the link at `path` is replaced instead of what it leads to.
+/// Makes the tree at `path` equal to `wanted`, and saves the replaced files below `kept`. With `replaces_link`, the
+/// link at `path` is replaced instead of what it leads to.
 fn write_tree(path: &Path, replaces_link: bool, wanted: &[Entry], parents: &[Access], kept: &RootedPath) -> Result<()> {
     let is_below = |entry: &Entry| {
         Path::new(OsStr::from_bytes(&entry.path))
@@ -248,6 +259,7 @@ fn write_tree(path: &Path, replaces_link: bool, wanted: &[Entry], parents: &[Acc
             put(&below(&root, new), new)?;
         }
     }
+    // Save and remove the entries that differ. The reverse order empties each directory before it is removed.
     let copies = kept.join(path.strip_prefix("/")?);
     for old in present
         .iter()
@@ -264,6 +276,7 @@ fn write_tree(path: &Path, replaces_link: bool, wanted: &[Entry], parents: &[Acc
             Some(_) => {}
         }
     }
+    // Write the new entries. They are sorted by path, so a directory comes before its contents.
     for new in wanted {
         let is_in_place = present
             .iter()

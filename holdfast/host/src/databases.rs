@@ -21,18 +21,20 @@ const MYSQL_DIRECTORIES: [&str; 6] = [
     "innodb_log_group_home_dir",
     "innodb_undo_directory",
 ];
-/// These name a file. The recovery after a crash needs the binary log.
+/// The options that name a file, whose directory the database needs too. The recovery after a crash needs the binary
+/// log.
 const MYSQL_FILES: [&str; 2] = ["log_bin", "log_bin_index"];
 
 #[derive(Default)]
 pub struct Database {
     /// The data directory comes first.
     pub directories: Vec<PathBuf>,
-    /// The files that move those away from their default. A standby without them would open another database.
+    /// The files of settings that move `directories` away from their defaults. A standby without them would open
+    /// another database.
     pub settings: Vec<PathBuf>,
 }
 
-/// Returns nothing for any other service.
+/// Examines a systemd service. The result is empty unless it is MariaDB, MySQL or PostgreSQL.
 pub fn of_service(service: &str) -> Database {
     let id = properties(service, "MainPID").unwrap_or_default().concat();
     let server = Process::with_id(id.parse::<u32>().unwrap_or(0));
@@ -82,7 +84,8 @@ pub fn names_address(settings: &str, address: std::net::IpAddr) -> bool {
     words.any(|word| word.parse() == Ok(address))
 }
 
-/// Each of these servers works in its data directory. That outranks a setting that was changed since its start.
+/// Returns the data directory. A running database server has it as its working directory, which takes precedence over a
+/// setting that was changed since its start.
 fn data_directory(server: &Process, configured: Option<PathBuf>) -> Option<PathBuf> {
     let is_server = ["mariadbd", "mysqld", "postgres"].contains(&server.program().as_str());
     match server.0.join("cwd").read_link().ok().filter(|_| is_server) {
@@ -108,6 +111,7 @@ fn mysql_option(line: &str) -> Option<(String, PathBuf)> {
     Some((key, directory.components().collect()))
 }
 
+/// Examines MariaDB or MySQL. `instance` is the part of the service's name after `@`, or is empty.
 fn mysql(server: &Process, instance: &str) -> Database {
     let (arguments, suffix) = (server.text("cmdline"), format!("--defaults-group-suffix=.{instance}"));
     let mut print = vec!["my_print_defaults"];
@@ -123,6 +127,7 @@ fn mysql(server: &Process, instance: &str) -> Database {
         .iter()
         .find_map(|it| output(&[&print, *it].concat()).ok())
         .unwrap_or_default();
+    // The server's command line comes last, so that it overrides the files.
     let mut options = BTreeMap::from_iter(printed.lines().chain(arguments.split('\0')).filter_map(mysql_option));
     let data = data_directory(server, Some(options.remove("datadir").unwrap_or(MYSQL_DATA.into()))).unwrap_or_default();
     let resolve = |path: PathBuf| {
@@ -154,13 +159,14 @@ fn mysql(server: &Process, instance: &str) -> Database {
     }
 }
 
-/// Debian names an instance `VERSION-CLUSTER`.
+/// Examines PostgreSQL. `instance` is the part of the service's name after `@`, which on Debian is `VERSION-CLUSTER`.
 fn postgresql(server: &Process, instance: &str) -> Database {
     let (version, cluster) = instance.split_once('-').unwrap_or_default();
     let shown = output(&["pg_conftool", "--short", version, cluster, "show", "data_directory"]).ok();
     let Some(data) = data_directory(server, shown.map(|it| it.trim().into())) else {
         return Database::default();
     };
+    // Tablespaces and the write-ahead log may lie outside the data directory, behind symbolic links.
     let links = files::entries(&data.join("pg_tblspc")).chain([data.join("pg_wal")]);
     let targets = links.filter(|it| it.is_symlink()).flat_map(|it| it.canonicalize());
     let settings = PathBuf::from(format!("/etc/postgresql/{version}/{cluster}/postgresql.conf"));

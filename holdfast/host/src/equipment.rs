@@ -1,5 +1,7 @@
 //! Reads and installs the files and firewall services that a server needs for the units. `migrate` and `join` copy them
 //! from another node.
+//!
+//! Those files and services are the *equipment*. A `Tree` is one path with everything below it; see `compared`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -36,6 +38,7 @@ pub(crate) const PASSWORD_FILES: [&str; 4] = [
     FUSIONPBX_JOBS[1],
 ];
 
+/// Returns the directory's entries whose names begin with `first` and end with `last`.
 fn named(directory: &Path, first: &'static str, last: &'static str) -> impl Iterator<Item = PathBuf> + use<> {
     let matches = move |name: &str| name.starts_with(first) && name.ends_with(last);
     entries(directory).filter(move |path| path.file_name().and_then(|it| it.to_str()).is_some_and(matches))
@@ -59,6 +62,7 @@ fn paths(unit: &Unit) -> Vec<PathBuf> {
     all
 }
 
+/// Collects the equipment from this server.
 pub fn read(config: &Config) -> Result<Equipment> {
     let all = BTreeSet::from_iter(config.own_units().iter().flat_map(paths));
     let mut trees = compared::read_all(config, all.iter().map(|path| (String::new(), path.clone())));
@@ -115,6 +119,7 @@ pub fn install(config: &Config, equipment: &Equipment, may_replace: bool) -> Res
             .map(|tree| (PathBuf::from(&tree.path), tree))
             .filter(is_needed),
     );
+    // Keep this server's own password files before they are replaced, because `holdfast leave` puts them back.
     for (path, _) in trees
         .iter()
         .filter(|(_, tree)| PASSWORD_FILES.contains(&tree.path.as_str()))

@@ -3,6 +3,9 @@
 //!
 //! That file repeats the site's values instead of referring to them with `%(known/...)s`. fail2ban remembers only one
 //! earlier value, so a site that uses that syntax itself would have its whole configuration rejected.
+//!
+//! A *jail* is fail2ban's unit of configuration: it watches logs, and bans the addresses that it finds in them. The
+//! *site's* settings are all files but Holdfast's own. A *dump* is the output of `fail2ban-client -d`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -33,7 +36,9 @@ const ADDRESSES: &str = "# Addresses: ";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fail2ban {
     directory: PathBuf,
+    /// The directory in /proc of the running server.
     process: Option<PathBuf>,
+    /// The latest modification time of the settings.
     changed: Option<SystemTime>,
 }
 
@@ -56,6 +61,7 @@ impl Jail {
         self.logs.iter().any(|log| log.ends_with(EMPTY_LOG))
     }
 
+    /// Returns true if the jail reads a replicated log, or has been given the empty log because it does.
     fn guards_pbx(&self, config: &Config) -> bool {
         let directories = config
             .units
@@ -77,6 +83,7 @@ impl Jails {
     fn parse(dump: &str) -> Self {
         let mut jails = BTreeMap::<String, Jail>::new();
         for line in dump.lines() {
+            // Take the quoted words of a line such as `['set', 'pbx', 'addlogpath', '/var/log/pbx', 'head']`.
             match Vec::from_iter(line.split('\'').skip(1).step_by(2))[..] {
                 ["add", name, ..] => drop(jails.insert(name.into(), Jail::default())),
                 ["set", name, "addlogpath", log, ..] => jails.entry(name.into()).or_default().logs.push(log.into()),
@@ -128,6 +135,7 @@ impl Jails {
     }
 }
 
+/// Returns the addresses that fail2ban must not ban: those of the nodes and the VIPs.
 fn addresses(config: &Config) -> impl Iterator<Item = IpAddr> {
     let vips = config.vip.iter().flat_map(Vip::addresses).map(|vip| vip.address);
     config
@@ -143,6 +151,7 @@ fn addresses(config: &Config) -> impl Iterator<Item = IpAddr> {
 fn settings_of(process: &Path) -> Option<PathBuf> {
     let text = |name| fs::read_to_string(process.join(name)).ok();
     let identity = |root: &Path| fs::metadata(root).ok().map(|it| (it.dev(), it.ino()));
+    // The process must be fail2ban's server, run as root, and share this process's network and root directory.
     text("comm").filter(|name| name.starts_with("fail2ban-server") || name.starts_with("python"))?;
     text("status").filter(|it| it.contains("\nUid:\t0\t0\t") && shares_network(process))?;
     let line = text("cmdline")?;
@@ -150,6 +159,7 @@ fn settings_of(process: &Path) -> Option<PathBuf> {
     words
         .next()
         .filter(|_| identity(&process.join("root")) == identity(Path::new("/")))?;
+    // The option `-c` names the directory of the settings.
     Some(
         words
             .skip_while(|word| *word != "-c")
@@ -232,6 +242,7 @@ impl Fail2ban {
         let (exempt, writing) = (Vec::from_iter(addresses(config).map(|it| it.to_string())), self.lock()?);
         self.write_settings(&exempt.join(" "), &wanted.collect())?;
         drop(writing);
+        // Check the effect, because a file that fail2ban reads later may override Holdfast's.
         let fault = self.jails()?.fault(config);
         ensure!(
             fault.is_none(),
@@ -256,6 +267,7 @@ impl Fail2ban {
             return Ok(());
         }
         let _writing = self.lock()?;
+        // Read the jails from Holdfast's file, including those that it remembers in comments.
         let own = fs::read_to_string(self.directory.join(OWN_FILE))
             .unwrap_or_default()
             .replace("\n# [", "\n[");
@@ -286,7 +298,9 @@ impl Fail2ban {
 
     /// Writes Holdfast's file for these jails, each with whether it needs the empty log. Returns true if it has changed.
     fn write_settings(&self, addresses: &str, wanted: &BTreeMap<String, bool>) -> Result<bool> {
-        // A dump lists only the logs that exist, but it shows any other setting as it is.
+        // A dump lists only the logs that exist, but it shows any other setting as it is. To learn a jail's whole
+        // `logpath`, a trial configuration therefore assigns it to `ignorecommand`, from where it reaches
+        // `Jail::command`.
         let probes = wanted
             .iter()
             .filter(|it| *it.1)

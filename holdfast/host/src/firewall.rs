@@ -15,6 +15,7 @@ use holdfast_config::{Config, atomic_file, same_network};
 use crate::preflight::network::interfaces;
 use crate::{ENROLMENT_PORT, escape, is_in_servers_network, output, run, words};
 
+/// The name of the file that lists the admitted addresses.
 const ADMITTED: &str = "admitted";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,6 +45,7 @@ fn needed_ports(config: &Config) -> Vec<u16> {
     ports(config, config.file.with_file_name("ca").exists())
 }
 
+/// Returns true if `network`, which is an address or `ADDRESS/PREFIX`, contains the address.
 pub(crate) fn has_address(network: &str, address: IpAddr) -> bool {
     match network.split_once('/') {
         Some((network, prefix)) => {
@@ -53,6 +55,7 @@ pub(crate) fn has_address(network: &str, address: IpAddr) -> bool {
     }
 }
 
+/// Returns true if a list such as `22,7400:7401`, `7400-7403` or `any` contains the port.
 fn has_port(ranges: &str, port: u16) -> bool {
     ranges == "any"
         || ranges.split(',').any(|range| {
@@ -76,6 +79,7 @@ fn admits(line: &str, peer: IpAddr, port: u16) -> bool {
             Some((key, value)) => key == "family" || value == "tcp",
             None => ["source", "port"].contains(word),
         }),
+        // This is a rule of ufw, such as `### tuple ### allow tcp 7400 0.0.0.0/0 any 10.0.0.2 in`.
         [
             "###",
             "tuple",
@@ -103,6 +107,8 @@ pub(crate) fn zone(config: &Config, peer: Option<IpAddr>) -> Result<String> {
         .map(|it| it.name)
         .unwrap_or_default();
     let (active, mut name, mut found) = (output(&["firewall-cmd", "--get-active-zones"])?, "", None);
+    // Each zone's name is followed by indented lines with its sources and interfaces. A zone that has the peer as a
+    // source wins, then the zone of this node's interface, and then the default zone.
     for line in active.lines() {
         match Vec::from_iter(line.split_whitespace())[..] {
             ["sources:", ref all @ ..] if all.iter().any(|it| peer.is_some_and(|peer| has_address(it, peer))) => {
@@ -231,6 +237,7 @@ fn admitted(config: &Config) -> Option<BTreeSet<IpAddr>> {
     )
 }
 
+/// Opens the ports to `wanted`, closes them to the other addresses that were admitted before, and records the new list.
 fn admit_only(config: &Config, wanted: &BTreeSet<IpAddr>) -> Result<()> {
     let Some(firewall) = Firewall::find() else {
         return Ok(());

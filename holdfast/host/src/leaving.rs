@@ -1,4 +1,7 @@
 //! One server's part in `holdfast leave`. Every step here is idempotent, and none deletes data.
+//!
+//! A *bind* is a local directory over which the active node mounts the replicated one, and a *link* is a symbolic link
+//! into the mount. `aside` gives the name under which the migration has kept a directory's old contents.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -40,6 +43,7 @@ pub fn state(config_file: &Path) -> Option<Left> {
         .then_some(if has_pbx { Left::WithPbx } else { Left::AsStandby })
 }
 
+/// Fails unless Holdfast runs as the server's own service, with the default configuration file.
 pub fn ensure_possible(config: &Config) -> Result<()> {
     ensure!(
         is_in_servers_network()
@@ -63,6 +67,7 @@ pub fn start_service(arguments: &str) -> Result<()> {
     Ok(systemctl::run(&["start", "--no-block", SERVICE]).map(drop)?)
 }
 
+/// Returns true while the service that continues `holdfast leave` is installed.
 pub fn is_unfinished() -> bool {
     Path::new(crate::files::SYSTEMD).join(SERVICE).exists()
 }
@@ -71,6 +76,7 @@ pub fn remove_service() -> Result<()> {
     services::remove(SERVICE)
 }
 
+/// Writes the marker that keeps Holdfast's services from starting, and that `state` reads.
 pub fn mark(config: &Config, left: Left) -> Result<()> {
     services::write_file(
         &config.file.with_file_name(MARKER),
@@ -130,6 +136,8 @@ pub fn retire_standby(config: &Config) -> Result<()> {
     services::disable(services::of(config.own_units()).rev())?;
     services::sync()?;
     let (mount, units) = (&config.mount.path, config.own_units());
+    // Put each old directory back, unless its path is in use or it is a mount point. A link that gets no old directory
+    // back becomes a local directory.
     for directory in links(units).iter().chain(&binds(units)).chain([mount]) {
         let (is_link, old) = (is_linked(directory, mount).is_ok(), aside(directory));
         let is_free = directory.symlink_metadata().is_err() || (!directory.is_symlink() && !is_occupied(directory));
@@ -159,6 +167,7 @@ pub fn replaced_names(directory: &Path) -> impl Iterator<Item = PathBuf> {
 /// Replaces `directory` with `copy`, by a rename or by a symbolic link. The replaced directory is kept under another
 /// name unless it is empty.
 pub fn place(copy: &Path, directory: &Path, as_link: bool) -> Result<()> {
+    // An earlier run has already renamed the copy or created the link.
     if !copy.try_exists()? || fs::read_link(directory).is_ok_and(|target| target == copy) {
         ensure!(
             copy.exists() || !as_link,

@@ -18,6 +18,7 @@ use crate::{escape, output};
 /// The limit on entries that are examined. The tree may have millions of files, so only its top is sampled, breadth
 /// first.
 const ENTRIES_MAX: usize = 5000;
+/// The most entries that are sampled from one directory.
 const PER_DIRECTORY: usize = 100;
 /// Accounts from this id on belong to people, whose files the PBX does not own.
 const FIRST_PERSON: u32 = 1000;
@@ -31,6 +32,7 @@ pub fn owners(directories: &[PathBuf]) -> Result<Vec<Account>> {
         let is_top = directories.contains(&path);
         let mut visit = || -> io::Result<()> {
             let meta = fs::symlink_metadata(&path)?;
+            // The flag is true for the id of a group.
             let owners = [(meta.uid(), false), (meta.gid(), true)];
             ids.extend(
                 owners

@@ -1,4 +1,8 @@
 //! Creates a local directory at each of the units' `binds`. The node uses these directories while it is a standby.
+//!
+//! A *bind* is a local directory over which the active node mounts the replicated one, and a *link* is a symbolic link
+//! into the mount. To *set aside* a directory is to move it to `aside(directory)`, which is
+//! `DIRECTORY.before-holdfast`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -32,6 +36,7 @@ pub(crate) fn lacks_room(directory: &Path) -> Option<String> {
 }
 
 fn describe_lack_of_room(directory: &Path, free_bytes: u64) -> Option<String> {
+    // `list` stores each file's size in `contents`, as eight big-endian bytes.
     let size = |file: SharedFile| file.contents.try_into().map_or(0, u64::from_be_bytes);
     let needed: u64 = list(&[directory.join(".")]).into_iter().map(size).sum();
     (needed > free_bytes).then(|| {
@@ -72,6 +77,7 @@ pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
         return Ok(());
     }
     let target = RootedPath::entry(directory)?;
+    // Build the directory under a temporary name, so that an interrupted run leaves no incomplete one at the path.
     let old = aside(directory).join(".");
     let new = target.with_suffix(".holdfast-new");
     if new.find()?.is_some() {
@@ -84,6 +90,7 @@ pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
         }
         new.set_directory_access((original.uid(), original.gid()), original.mode())?;
     }
+    // A rename cannot replace a link with a directory, so the two are exchanged, and the link is removed afterwards.
     new.rename(
         &target,
         if is_link {
@@ -104,7 +111,8 @@ fn copy(contents: &Path, to: &RootedPath) -> Result<()> {
     Ok(program.args([contents, &to.path_for_child()]).output().map(drop)?)
 }
 
-/// Gives a new local directory the part that stays local, from the old one.
+/// Copies the subdirectory `inner`, which a unit lists in `keep_local`, from the set-aside directory into the new local
+/// one.
 pub(crate) fn keep(directory: &Path, inner: &Path) -> Result<()> {
     let (old, target) = (aside(directory).join(inner), RootedPath::entry(directory)?.join(inner));
     if target.find()?.is_some() {

@@ -1,4 +1,11 @@
-//! One node's part in `holdfast migrate`. Nothing here deletes or overwrites data.
+//! One node's part in `holdfast migrate`. The PBX's old data is set aside, and is neither deleted nor overwritten.
+//!
+//! `running` is this node's present configuration. `future` is the configuration after the migration, as written for
+//! the node that runs the PBX, so `future.this == running.this` holds only on that node.
+//!
+//! A *bind* is a local directory over which the active node mounts the replicated one, and a *link* is a symbolic link
+//! into the mount. To *set aside* a directory is to move it to `DIRECTORY.before-holdfast`. The *equipment* is the
+//! files and firewall services that the units need; see `equipment`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -111,6 +118,8 @@ pub fn adopt(config: &Config) -> Result<()> {
     Ok(())
 }
 
+/// Checks that this node can be migrated. Unless the request has `check_only`, it then takes the PBX's services over,
+/// sets the old directories aside and writes the new mount path. `MigrateRequest` explains the other flags.
 pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     let file = &running.file;
     let future = holdfast_config::parse_without_keys(file, &request.text)?;
@@ -133,6 +142,8 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     if running.units.is_empty() && !request.dry_run {
         profiles::remove_superseded(file, &request.files)?;
     }
+    // The checks need the profile's files, so even a check installs them. A dry run removes them again, also after an
+    // error.
     let mut written = Vec::new();
     let found = files::install(&file.with_file_name(""), &request.files, &mut written);
     let found = found.and_then(|()| obstacles(running, &future, request.awaits_equipment));
@@ -160,6 +171,7 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
         obstacles.extend(accounts.filter_map(|it| likeness::compare_account(it, &future.units, source)));
         obstacles.extend(images.filter_map(|it| likeness::compare_image(it, &future.units, source)));
     }
+    // Before the operator has confirmed the migration, the old PBX still needs Pacemaker and its mounts.
     if !(request.check_only && request.unconfirmed) {
         obstacles.extend(old_managers(
             &[
@@ -174,6 +186,7 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     if request.check_only {
         return Ok(());
     }
+    // All checks have passed. The changes begin here.
     services::take_over(own_units(running, &future))?;
     if let Some(equipment) = &request.equipment {
         crate::equipment::install(running, &crate::equipment::split(equipment).1, true)?;
@@ -216,6 +229,7 @@ fn unlink(directories: &BTreeSet<PathBuf>, mount: &Path, check_only: bool) -> Re
     Ok(())
 }
 
+/// Describes the conflict if the directory cannot be set aside because its `.before-holdfast` name exists.
 fn name_is_taken(directory: &Path) -> Option<String> {
     let is_taken =
         directory.symlink_metadata().is_ok() && aside(directory).symlink_metadata().is_ok() && !is_vacated(directory);
@@ -287,6 +301,7 @@ fn obstacles(running: &Config, future: &Config, awaits_equipment: bool) -> Resul
                 escape::path(file)
             ));
         }
+        // Check the unit without its links and binds, which the migration has yet to create.
         let mut unit = Unit {
             links: Vec::new(),
             binds: Vec::new(),
@@ -356,6 +371,7 @@ fn is_in_fstab(fstab: &str, directory: &Path) -> bool {
     let lines = fstab.lines().filter(|line| !line.trim_start().starts_with('#'));
     lines
         .filter_map(|line| line.split_whitespace().nth(1))
+        // fstab writes a space as `\040`.
         .any(|point| Path::new(&point.replace("\\040", " ")).starts_with(directory))
 }
 

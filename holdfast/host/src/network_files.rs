@@ -53,6 +53,8 @@ pub fn commands_to_add(present: IpAddr, new: &str) -> Result<Vec<String>> {
             .lines()
             .any(|line| line.split_whitespace().take(2).eq(["iface", interface]))
     };
+    // Find out what configures the interface. systemd-networkd names its file here, and the name shows whether netplan
+    // has generated it. The other candidates are ifupdown and NetworkManager.
     let network = value(
         format!("/run/systemd/netif/links/{}", index.trim_end_matches(':')),
         "NETWORK_FILE=",
@@ -144,6 +146,8 @@ fn assigns(text: &str, address: IpAddr) -> bool {
         else {
             return false;
         };
+        // The words before the address decide. Where a name server could have the same form, a prefix is required. The
+        // test below has an example of each form.
         match words[..at] {
             ["address"] => true,
             ["-"] => words[at].contains('/'),

@@ -1,5 +1,6 @@
-//! Finds what must change in a server's own settings before it can be a node. The commands `setup`, `migrate`, `doctor`
-//! and `status` share this code.
+//! Finds what must change in a server's own settings before it can be a node, and makes the changes that need no
+//! confirmation. It covers the firewall, the network files and fail2ban, whose *jails* each watch a log and ban
+//! addresses. Commands such as `setup`, `migrate`, `node prepare`, `doctor` and `status` share this code.
 
 use std::net::IpAddr;
 
@@ -12,6 +13,7 @@ use crate::fail2ban::{Fail2ban, Jails};
 use crate::preflight::network::interfaces;
 use crate::{escape, firewall, is_in_servers_network, network_files};
 
+/// Examines this server, and returns a notice for each setting that must change.
 pub fn of_server(config: &Config) -> Vec<Notice> {
     let mut found = with_jails(config, &Fail2ban::find().map_or(Ok(Jails::default()), |it| it.jails()));
     let mut add = |what, advice| {
@@ -42,7 +44,7 @@ pub fn of_server(config: &Config) -> Vec<Notice> {
     found
 }
 
-/// Returns true if the interface with this address has no other of its family.
+/// Returns true if the interface with this address has no other of its family, apart from link-local IPv6 addresses.
 pub fn is_only_address(own: IpAddr) -> bool {
     let is_candidate = |address: &&IpAddr| match address {
         IpAddr::V4(_) => own.is_ipv4(),
@@ -52,9 +54,10 @@ pub fn is_only_address(own: IpAddr) -> bool {
     all.any(|it| it.addresses.contains(&own) && it.addresses.iter().filter(is_candidate).count() == 1)
 }
 
-/// Returns true if `own` is the only address of its family on its interface, and a program has a socket on one of the
-/// usual SIP ports.
+/// Guesses whether phones use the address. Returns true if `is_only_address` holds for it, and a program has a socket
+/// on one of the usual SIP ports, at any address.
 pub fn is_used_by_phones(own: IpAddr) -> bool {
+    // The second column is the local address and port in hexadecimal, as in `0: 00000000:13C4 00000000:0000 07 …`.
     let port = |line: &str| u16::from_str_radix(line.split_whitespace().nth(1)?.rsplit(':').next()?, 16).ok();
     let tables = ["udp", "udp6", "tcp", "tcp6"]
         .map(|name| std::fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default());
@@ -66,9 +69,11 @@ pub fn is_used_by_phones(own: IpAddr) -> bool {
             .any(|port| matches!(port, 5060..=5080 | 5160 | 5161))
 }
 
-/// Returns the notices of `of_server` that `holdfast status` also shows. This starts no program.
+/// Returns the notices of `of_server` that `holdfast status` also shows: network files that assign a VIP, and faults in
+/// fail2ban's `jails`. The caller supplies the jails, so this starts no program.
 pub fn with_jails(config: &Config, jails: &Result<Jails>) -> Vec<Notice> {
     let mut found = Vec::new();
+    // The server's network files do not apply to a process in another network namespace.
     for vip in config
         .vip
         .iter()
@@ -94,7 +99,8 @@ pub fn with_jails(config: &Config, jails: &Result<Jails>) -> Vec<Notice> {
     found
 }
 
-/// Makes the changes that need no confirmation from the operator, and returns a sentence about each.
+/// Makes the changes that need no confirmation from the operator, and returns a sentence about each. `pbx_jails` names
+/// the jails that read a replicated log on other nodes.
 pub fn prepare(config: &Config, pbx_jails: &[String]) -> Result<Vec<String>> {
     let has_changed = Fail2ban::find().map_or(Ok(false), |it| it.prepare(config, pbx_jails))?;
     Ok(Vec::from_iter(

@@ -87,6 +87,8 @@ impl Webhook {
     }
 }
 
+/// Checks the section and builds its settings. A mistake is reported to `document` as `expected WHAT; got GOT`, and the
+/// check continues. `Document::describe` supplies the WHAT for a value that had the wrong type.
 pub(super) fn check(document: &Document, raw: RawAlerts) -> Alerts {
     let default = Alerts::default();
     let what = "\"info\", \"warning\" or \"critical\"";
@@ -144,7 +146,8 @@ pub(super) fn check(document: &Document, raw: RawAlerts) -> Alerts {
     }
 }
 
-/// Checks an HTTP or HTTPS URL. The error does not quote the URL, which may contain a secret.
+/// Checks an HTTP or HTTPS URL. The error is the GOT in `expected a URL …; got GOT`. It does not quote the URL, which
+/// may contain a secret.
 pub(crate) fn check_url(url: &str) -> Result<(), &'static str> {
     let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
     let rest = rest.ok_or("one that does not begin with http:// or https://")?;

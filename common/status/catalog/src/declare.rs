@@ -14,8 +14,10 @@
 /// }
 /// ```
 ///
-/// `BIT` is the finding's position in `Findings`. `PATIENCE` is how many milliseconds the finding must last on the
-/// active node before the PBX leaves, or `None` if it never moves the PBX.
+/// `BIT` is the finding's position in `Findings`. `PATIENCE` is an `Option<u64>`: how many milliseconds the finding
+/// must last on the active node before the PBX leaves, or `None` if it never moves the PBX.
+///
+/// `kind.rs` explains `Topic`, `Level` and `Mark`, and `finding.rs` explains `Grade` and `Rule`.
 macro_rules! catalog {
     ($(
         $kind:ident, $name:ident = $id:literal, $topic:ident, $level:ident {

@@ -1,4 +1,7 @@
 //! What a restore does to each file, and the preview of that.
+//!
+//! `compare.rs` makes the plan and carries it out. Its last phase, `copy`, writes the backup's files into the mount. A
+//! *database* is a directory that is restored as a whole, and set aside as a whole; `mod.rs` has the rules.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
@@ -8,8 +11,9 @@ use holdfast_proto::control::Classes;
 
 use crate::{escape, words};
 
-/// The summary names this many subtrees for each action, and this many directories with newer files.
+/// The most subtrees that the summary names for each action.
 const SUBTREES_SHOWN: usize = 8;
+/// The most directories with newer files that the summary names.
 const DIRECTORIES_SHOWN: usize = 20;
 
 /// What a restore does with one file. No file is destroyed: to *set aside* is to move it into a private directory.
@@ -30,17 +34,18 @@ pub enum Action {
 /// The result of comparing the mount with a backup. All paths are relative to the mount.
 #[derive(Default)]
 pub struct Plan {
-    /// The action for each file that needs one. Directories have no steps, because the copy creates and removes them.
+    /// The action for each file that needs one. Directories have no steps, because `copy` creates and removes them.
     pub steps: Vec<(Action, PathBuf)>,
-    /// The paths that the copy must leave alone: those that are not selected, and the directories that the backup lacks
+    /// The paths that `copy` must leave alone: those that are not selected, and the directories that the backup lacks
     /// but in which something stays.
     pub(super) untouched: HashSet<PathBuf>,
-    /// The empty directories that are removed or belong to a database. They are created again among the files that are
-    /// set aside.
+    /// The mount's empty directories that are removed or belong to a database. No file would take them along when it is
+    /// set aside, so they are created in the directory for set-aside files.
     pub(super) empty: Vec<PathBuf>,
     /// The directories that only lead to a selected path. They keep their attributes.
     pub(super) ancestors_of_selection: HashSet<PathBuf>,
-    /// The number of files that are newer than the backup, by their directory or database and by whether they stay.
+    /// The number of files that are newer than the backup. The key is their directory or database, and a flag that is
+    /// true if they stay in that directory instead of being set aside.
     pub(super) newer: BTreeMap<(PathBuf, bool), u64>,
     pub(super) bytes_written: u64,
 }
@@ -63,6 +68,8 @@ impl Plan {
     /// Returns true if the restore writes logs or recordings. A nearly full mount refuses those before other files,
     /// once its free space is below their *floor*.
     pub fn writes_above_floor(&self, classes: &Classes) -> bool {
+        // `configured` has the classes that the configuration names, and `given` those that directories have in the
+        // file system.
         let configured = classes
             .configured
             .iter()

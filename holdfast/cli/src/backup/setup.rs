@@ -56,9 +56,11 @@ impl Setup {
         let config = holdfast_config::load(&config_file(&self.target, &self.target.resolve()?))?;
         let every_s = self.every.or_else(installed_interval_s).unwrap_or(EVERY_S);
         let mut job = Job::new(&config, &self.repository, self.password_file.as_deref(), every_s)?;
+        // Without --every the interval stays, and so does a limit that `holdfast backup expect` has set.
         job.keeps_limit = self.every.is_none();
         say("Looking for backups in the repository. This takes up to a minute if it does not answer.")?;
-        // An error is ignored here. The procedure creates a repository that cannot be opened, or reports why it cannot.
+        // An error is ignored here. If the repository cannot be opened, the procedure creates it or reports why it
+        // cannot.
         if let Ok(repository) = job.existing() {
             self.offer_restore(&repository)?;
         }
@@ -87,6 +89,7 @@ impl Setup {
         let cluster = super::cluster(&self.target)?;
         let mut latest = Vec::new();
         for host in repository.hosts()? {
+            // A file system is identified by its creation time. The value is 0 for the host of another cluster.
             let (host, own) = super::host_and_file_system(&cluster, Some(host));
             let mut listed = repository.complete(&host, own)?;
             if listed.iter().any(|entry| entry.origin == Origin::Own) {

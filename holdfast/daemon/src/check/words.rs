@@ -36,6 +36,8 @@ pub(super) fn subject(local: &LocalNode, subject: &Subject) -> (String, Option<I
     }
 }
 
+/// Describes a key of the metadata database, and returns the inode to which it belongs. The table in
+/// `holdfast_storage::meta::key` explains the first byte of each key.
 fn of_key(key: &[u8]) -> (String, Option<Ino>) {
     let ino = key::owner(key);
     let number = ino.map_or_else(String::new, |ino| ino.to_string());
@@ -59,6 +61,7 @@ fn list(errors: &[IntegrityError]) -> String {
     errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
+/// Describes the result of a repair. The text is empty if no repair was attempted.
 pub(super) fn outcome(local: &LocalNode, outcome: &Outcome) -> String {
     let names = |nodes: &[NodeId]| local.names_of(nodes).join(" and ");
     match outcome {
@@ -79,19 +82,23 @@ pub(super) fn outcome(local: &LocalNode, outcome: &Outcome) -> String {
 /// inode number.
 const READ_MAX: u64 = 10_000_000;
 
+/// Finds the paths of inodes for one check.
 #[derive(Default)]
 pub(super) struct Paths {
+    /// The number of directory entries that have been read so far.
     read: AtomicU64,
 }
 
 impl Paths {
-    /// Returns a path to the inode, found through its parent directories.
+    /// Returns a path to the inode, found through its parent directories. A deeper path is cut to its last `DEPTH_MAX`
+    /// components.
     pub(super) fn of(&self, local: &LocalNode, ino: Ino) -> Option<String> {
         let store = local.handle.store();
         let mut parts = Vec::new();
         let mut at = ino;
         while at != Ino::ROOT && parts.len() < 256 {
             let parent = store.inode(at).ok()?.parent;
+            // An inode knows its parent but not its name, so search the parent's listing, one page at a time.
             let mut after = 0;
             let name = loop {
                 let entries = store.readdir(parent, after, 1024).ok()?;

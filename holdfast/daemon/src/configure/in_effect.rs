@@ -54,6 +54,7 @@ impl InEffect {
     /// Returns the changes that are needed for `wanted` to be in effect. The daemon reloads `[web]` and `[alerts]` from
     /// the file automatically, so they are never pending.
     pub(super) fn pending(&self, wanted: &Config) -> Vec<Change> {
+        // `running` is the configuration with the daemon's reloaded settings and the agent's units.
         let (running, knows_units) = self.config(wanted);
         // The daemon also reloads `[recordings]` and `[archive]`. It reloads the priorities too, unless this node's
         // priority changes to or from 0.
@@ -77,7 +78,8 @@ impl InEffect {
                 needs_restart: false,
             });
         }
-        // A daemon that started without a VIP and units does not wait for an agent. An older agent cannot reload.
+        // Changed units take effect without a restart only if an agent reloads them. That rules out a daemon that
+        // started without a VIP and units, which does not wait for an agent, and an older agent, which cannot reload.
         let has_old_agent = self
             .agent
             .state()
@@ -89,8 +91,11 @@ impl InEffect {
         for change in &mut pending {
             change.needs_restart = match settings::section(&change.key) {
                 "unit" => !reloads_units,
+                // The daemon reloads the certificates, and `holdfast config apply` puts the classes into effect.
                 "tls" | "classes" => false,
+                // Priorities differ here only if this node's changes to or from 0; see above.
                 "cluster" if settings::is_priority(&change.key) => true,
+                // The daemon reloads the other nodes' addresses, but not its own.
                 "cluster" => change.key == "cluster.name" || change.key.starts_with(&own),
                 _ => true,
             };
@@ -99,6 +104,7 @@ impl InEffect {
     }
 }
 
+/// Lists the keys whose values differ. An absent value is shown as an empty string, and `needs_restart` is left false.
 pub(super) fn changes(from: &Settings, to: &Settings) -> Vec<Change> {
     let change = |key: &String| Change {
         key: key.clone(),

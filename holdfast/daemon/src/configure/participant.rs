@@ -1,4 +1,7 @@
 //! One node's part in a change of the configuration.
+//!
+//! The node on which `holdfast config apply` runs is the *coordinator*, and each node is a *participant*. A
+//! *transaction* is one such change. The parent module describes its steps.
 
 mod install;
 

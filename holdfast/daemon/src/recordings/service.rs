@@ -3,6 +3,10 @@
 //!
 //! A recording may have a local file, *kept versions* with its earlier contents, and copies in the archive. The
 //! *catalog* is the cluster's list of those copies. A *seal* is the hash of a closed recording.
+//!
+//! The archive also has a list of its own, the *index*, from which a reindex completes the catalog. A `Session` gives
+//! access to the files for one period as the active node. A `Tally` counts what a command has changed, for the event
+//! history.
 
 use std::sync::Arc;
 
@@ -73,6 +77,9 @@ impl Output {
 
 /// Downloads an archived copy, verifies it, and records the result in `item`. `archive` is opened when it is first
 /// needed.
+///
+/// This can change the catalog, even for a listing: a missing copy is marked as such, and is uploaded again if its file
+/// exists.
 async fn verify(session: &Session, archive: &mut Option<Result<Archive, Error>>, listed: &Listed, item: &mut Item) {
     let opened = match archive {
         Some(opened) => opened,
@@ -185,11 +192,13 @@ impl Recordings for RecordingsService {
         let request = request.into_inner();
         self.answer(move |session, _| async move {
             for path in [request.path].iter().chain(&request.further_paths) {
+                // This lock keeps a purge or a legal hold from changing a recording meanwhile.
                 let _shared = session.work().catalog.read().await;
                 // The path may have no file, because the content may have been restored to another path.
                 let Some(found) = session.find(path)?.filter(|found| found.inode.is_file()) else {
                     continue;
                 };
+                // Skip a file that is no recording, or that a program has open for writing.
                 let Some(file) = session
                     .file(found.ino.0)?
                     .filter(|file| file.is_recording && !file.is_written)
@@ -201,6 +210,7 @@ impl Recordings for RecordingsService {
                     session.seal(found.ino, &found.inode)?;
                 }
                 if let Some(file) = session.file(found.ino.0)? {
+                    // The file takes over the copies of the recording from which it was restored.
                     catalog::follow(&*session, &file)?;
                 }
             }
@@ -211,6 +221,7 @@ impl Recordings for RecordingsService {
     async fn fetch(&self, request: Request<FetchRequest>) -> Result<Response<Answers<Piece>>, Status> {
         let request = request.into_inner();
         self.answer(move |session, sender| async move {
+            // The id of a kept version (`version_id`) begins with `v`, unlike that of a copy (`copy_id`).
             if request.id.starts_with('v') {
                 fetch_version(&session, &request, &sender).await
             } else {
@@ -233,7 +244,8 @@ async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut 
         {
             verify(session, &mut archive, &listed, &mut item).await;
         }
-        // A kept version has the birth time of its recording, which finds it below even if the file was renamed.
+        // Remember the file's birth time, which its kept versions share. The loop over the versions can then match them
+        // to this file even after a rename.
         if file.place.path == path {
             births.insert(file.inode.btime, path.clone());
         }
@@ -246,6 +258,7 @@ async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut 
         while let Some(next) = copies.next_if(|next| next.as_ref().is_ok_and(|next| next.path == same_path[0].path)) {
             same_path.push(next?);
         }
+        // `seal` is `None` if no file has the path, and `Some(None)` if the file has no seal.
         let seal = session.find(&same_path[0].path)?.map(|file| file.inode.seal);
         for listed in catalog::shown(same_path, seal, configured.as_ref(), request.earlier) {
             let mut item = describe_copy(&listed);
@@ -342,8 +355,8 @@ async fn fetch_copy(session: &Session, request: &FetchRequest, sender: &mpsc::Se
     {
         let object = &listed.copy.object;
         let origins = session.origins(&listed.copy)?.into_iter().map(|(_, settings)| settings);
-        // The hash shows whether the content is correct, so any archive can be used, even one that lacks the marker
-        // file with its id.
+        // The hash shows whether the content is correct, so any archive can be used. That includes one that lacks the
+        // marker file, by which `attach` recognizes an archive.
         for settings in session.settings().archive.into_iter().chain(origins) {
             match async { store::open(&settings)?.read_labelled(object, &listed.hash).await }.await {
                 Ok(Some(pieces)) => return send_copy(pieces, listed, sender).await,

@@ -1,6 +1,6 @@
 //! The link to a node on another network: the limit on its rate, and whether writes wait for it.
 //!
-//! 1. A standby carries the writes if it answers, and has what this leader had committed a moment ago.
+//! 1. A standby *carries the writes* if it answers, and has what this leader had committed a moment ago.
 //! 2. `cluster.remote_mbit_s` applies while the other standby carries the writes, and commits and the lease are on
 //!    time.
 //! 3. Status names the round trip to a distant standby while the other does not carry the writes.

@@ -2,8 +2,11 @@
 //!
 //! 1. The *baseline* lists what the directory held when this node first had the bind.
 //! 2. A file or link is changed if its contents are neither those of the baseline nor those of the replicated file.
-//!    Owners, modes, times and deletions do not count.
+//!    Owners, modes, times and deletions do not count, except for a file that exceeds the baseline's limits. The baseline
+//!    has no digest of such a file, so its times decide whether it differs from the baseline.
 //! 3. A file enters the baseline when it equals the replicated one, or when the operator dismisses its change.
+//!
+//! A *bind* is a local directory over which the active node mounts the replicated one.
 
 mod replicated;
 #[cfg(test)]
@@ -31,19 +34,23 @@ use crate::{access, escape};
 
 /// This directory, next to the configuration, has the baselines.
 const BASELINES: &str = "baselines";
-/// These bound the baseline of a directory that has a whole PBX's old data.
+/// The most files that a baseline lists. The directory may hold all the old data of a PBX.
 const LISTED_MAX: usize = 20_000;
+/// The most bytes that are hashed when a baseline is taken. A file that does not fit is listed without a digest.
 const HASHED_BYTES_MAX: u64 = 512 << 20;
-/// Further changes in one directory are only counted.
+/// The most changes that are listed for one directory. Any others are only counted.
 const CHANGES_MAX: usize = 2000;
 const CHUNK_BYTES: usize = 1 << 20;
 
+/// A file as it was when it was last examined.
 #[derive(Clone, Serialize, Deserialize)]
 struct Known {
     size: u64,
+    /// The mtime, in seconds and nanoseconds.
     modified: (i64, i64),
+    /// The ctime, in seconds and nanoseconds.
     changed: (i64, i64),
-    /// It is empty if the file was not read. Its size and its time of modification then decide.
+    /// The hash of the contents, or an empty string if the file was not read.
     digest: String,
 }
 
@@ -57,6 +64,10 @@ impl Known {
         }
     }
 
+    /// Returns true if the metadata suggests that the file is still the same.
+    ///
+    /// The ctime counts only if there is a digest. A new ctime then merely causes the file to be hashed again. Without
+    /// a digest, it would turn a `chmod` into a reported change.
     fn describes(&self, found: &Metadata) -> bool {
         let now = Self::new(found, String::new());
         (self.size, self.modified) == (now.size, now.modified)
@@ -66,9 +77,9 @@ impl Known {
 
 #[derive(Default, Serialize, Deserialize)]
 struct Baseline {
-    /// By the escaped path below the directory.
+    /// The listed files. The key is the escaped path below the directory.
     files: BTreeMap<String, Known>,
-    /// The latest time of change among the files that did not fit into `files`.
+    /// The latest ctime among the files that did not fit into `files`, or `None` if all have fitted.
     unlisted_until: Option<(i64, i64)>,
 }
 
@@ -76,14 +87,17 @@ struct Baseline {
 pub struct LocalDirectory {
     path: PathBuf,
     baseline_file: PathBuf,
+    /// A cache of `baseline_file`; see `load`.
     baseline: Option<Baseline>,
-    /// The changed files as they were last read.
+    /// The changed files as they were last read, so that the next scan need not hash them again.
     pending: BTreeMap<String, Known>,
+    /// The result of the last scan.
     pub changes: Changes,
 }
 
 impl LocalDirectory {
     pub fn new(config_file: &Path, path: &Path) -> Self {
+        // The baseline is named after the first 16 hexadecimal digits of the hash of the directory's path.
         let name = format!("{:.16}.json", blake3::hash(path.as_os_str().as_bytes()).to_hex());
         Self {
             path: path.to_owned(),
@@ -94,13 +108,14 @@ impl LocalDirectory {
         }
     }
 
-    /// Returns true if the baseline was deleted since it was last used, which asks for a new one.
+    /// Returns true if the baseline's file was deleted since it was last used. The next scan then takes a new baseline.
     pub fn is_reset(&self) -> bool {
         self.baseline.is_some() && !self.baseline_file.exists()
     }
 
-    /// Brings `changes` up to date, and returns the number of entries that it has visited. Both functions take a path as
-    /// the PBX sees it, and `replicated` returns the digest of that file.
+    /// Brings `changes` up to date, and returns the number of entries that it has visited. The callbacks `is_watched`
+    /// and `replicated` take a path as the PBX sees it. `replicated` returns the digest of the replicated file, if
+    /// there is one.
     pub fn scan(
         &mut self,
         is_watched: &dyn Fn(&Path) -> bool,
@@ -112,6 +127,8 @@ impl LocalDirectory {
         let (mut changes, mut pending, mut is_extended) = (Changes::default(), BTreeMap::new(), false);
         let visited = walk::files(&self.path, is_watched, &mut |file, found| {
             let name = escape::path(file.relative());
+            // Skip a file whose metadata shows no change. One that the baseline does not list is presumed unchanged if
+            // it is no newer than those that were left out. If none were, the comparison with `None` is false.
             let before = baseline.files.get(&name);
             let is_unlisted = baseline.unlisted_until >= Some((found.ctime(), found.ctime_nsec()));
             if before.map_or(is_unlisted, |it| it.describes(found)) {
@@ -121,16 +138,20 @@ impl LocalDirectory {
                 changes.omitted += 1;
                 return Ok(());
             }
+            // Hash the file, unless the last scan has done so and it is still the same.
             let now = match self.pending.get(&name).filter(|it| it.describes(found)) {
                 Some(known) => known.clone(),
                 None => Known::new(found, digest(file, found)?),
             };
             let (before, theirs) = (before.map(|it| it.digest.clone()), replicated(&file.path())?);
+            // Contents that equal the baseline's or the replicated file's are no change (rules 2 and 3).
             if before.iter().chain(&theirs).any(|it| *it == now.digest) {
                 baseline.files.insert(name, now);
                 is_extended = true;
                 return Ok(());
             }
+            // The file is changed. Note whether the replicated file is missing, with no digest in the baseline either,
+            // or still has the baseline's contents, or neither.
             let state = match (before, theirs) {
                 (None, None) => Replicated::Missing,
                 (before, theirs) if before == theirs => Replicated::AsBefore,
@@ -147,6 +168,7 @@ impl LocalDirectory {
             pending.insert(name, now);
             Ok(())
         })?;
+        // Do not bring back a baseline that `reset` has deleted during the scan.
         if is_extended && self.baseline_file.exists() {
             self.save(&baseline)?;
         }
@@ -174,7 +196,8 @@ impl LocalDirectory {
         Ok(visited)
     }
 
-    /// Moves those of the changes into the baseline that belong to this directory, and that the last scan has found too.
+    /// Accepts these changes into the baseline. A change is skipped if it belongs to another directory, or if the last
+    /// scan has not found the file with the same contents.
     pub fn dismiss(&mut self, changes: &[Change]) -> io::Result<()> {
         let Some(mut baseline) = self.load()? else {
             return Ok(());
@@ -206,6 +229,8 @@ impl LocalDirectory {
         Ok(bytes)
     }
 
+    /// Returns the baseline, or `None` if its file does not exist. This empties the cache, so the next call reads the
+    /// file again unless the caller puts the baseline back.
     fn load(&mut self) -> io::Result<Option<Baseline>> {
         match self.baseline.take() {
             _ if !self.baseline_file.try_exists()? => Ok(None),
@@ -225,7 +250,8 @@ impl LocalDirectory {
     }
 }
 
-/// Makes the daemon take a new baseline, because a migration has only now stopped what wrote to the directory.
+/// Makes the daemon take a new baseline. A migration calls this once it has stopped the programs that wrote to the
+/// directory, so that their last writes do not count as changes.
 pub(crate) fn reset(config: &Config, directory: &Path) -> io::Result<()> {
     match RootedPath::entry(&LocalDirectory::new(&config.file, directory).baseline_file)?.remove_file() {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

@@ -11,17 +11,21 @@ use holdfast_storage::types::{Ino, Time};
 
 use super::{CHUNK_BYTES, LISTED_MAX};
 
+/// Returns the inode of the replicated file for a path of this server. A bind's replicated directory has the same path
+/// below the mount as the local one has below `/`, so the path is looked up from the store's root.
 fn find(store: &RealStore, path: &Path) -> io::Result<Option<Ino>> {
     match path
         .iter()
         .skip(1)
         .try_fold(Ino::ROOT, |parent, name| Ok(store.lookup(parent, name.as_bytes())?.0))
     {
+        // The store refuses a lookup if the name does not exist or is too long.
         Err(ReadError::Refused(_)) => Ok(None),
         found => found.map(Some).map_err(io::Error::other),
     }
 }
 
+/// Returns a part of a file's data. For any other inode it returns the rest of its link target.
 fn read(store: &RealStore, ino: Ino, offset: u64) -> io::Result<Vec<u8>> {
     let inode = store.inode(ino).map_err(io::Error::other)?;
     match inode.is_file() {
@@ -40,9 +44,12 @@ pub fn read_replicated(store: &RealStore, path: &Path, offset: u64) -> io::Resul
 pub struct ReplicatedDigests(BTreeMap<Ino, (Time, String)>);
 
 impl ReplicatedDigests {
+    /// Returns the digest of the replicated file at this path, or `None` if there is none. The file is hashed again
+    /// only if its ctime has changed.
     pub fn of(&mut self, store: &RealStore, path: &Path) -> io::Result<Option<String>> {
         let Some(ino) = find(store, path)? else { return Ok(None) };
         let inode = store.inode(ino).map_err(io::Error::other)?;
+        // The cache is limited to about as many files as one baseline has.
         if self.0.len() > LISTED_MAX {
             self.0.clear();
         }

@@ -22,6 +22,7 @@ const RECORD_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct Entry {
     pub(crate) id: String,
     pub(crate) unix_ms: u64,
+    /// The time by which the event is sorted. It is `unix_ms`, unless `Journal::order` has moved the event.
     order_ms: u64,
     pub(crate) kind: String,
     pub(crate) severity: holdfast_status::Severity,
@@ -64,7 +65,8 @@ struct State {
 }
 
 pub(crate) struct Journal {
-    /// A random id of this journal. A cursor includes it, because sequence numbers start again in each process.
+    /// A random id of this journal. A cursor includes it, because sequence numbers start again in each process. It is
+    /// not 0, so a default cursor does not match it.
     process: u64,
     /// This lock is never held across I/O.
     state: Mutex<State>,
@@ -123,7 +125,8 @@ impl Journal {
         });
     }
 
-    /// Ends the wait of every reader, although there is no new record.
+    /// Ends the wait of every reader, although there is no new record. The peers learn of a switchover from the answer
+    /// to their waiting read.
     pub(crate) fn wake_readers(&self) {
         self.change(|state| state.sequence += 1);
     }
@@ -171,11 +174,16 @@ impl Journal {
     /// The key is the event's time plus an offset. The offset is at least that of the latest known event, so that the
     /// nodes agree on the order of events that they have not exchanged yet. A revision keeps the place of the event
     /// that it replaces.
+    ///
+    /// For example, the latest event has the time 1000, and this node's clock shows 900. A new event with the time 900
+    /// gets the offset 101, and so the key 1001.
     pub(crate) fn order(&self, event: &mut Event, now_unix_ms: u64) {
         let state = self.state();
         let latest = state.entries.values().max_by_key(|entry| entry.order_ms);
         let order_ms = match state.get(&event.id) {
+            // This is a revision. It needs a key only if the known event does not sort by its own time.
             Some(known) => Some(known.order_ms).filter(|ms| *ms != known.unix_ms),
+            // This is a new event. It needs a key only if the latest event sorts after the present time.
             None => latest.filter(|latest| latest.order_ms > now_unix_ms).map(|latest| {
                 let inherited_ms = latest.order_ms.saturating_sub(latest.unix_ms);
                 let offset_ms = inherited_ms.max((latest.order_ms - now_unix_ms).saturating_add(1));
@@ -239,7 +247,8 @@ impl State {
         }
     }
 
-    /// Removes entries, oldest first, until their number, size and age are within the bounds.
+    /// Removes entries in their sort order, until their number and size are within the bounds and the first remaining
+    /// one has not expired. After the clock was set back, an expired entry may therefore stay behind a younger one.
     fn trim(&mut self, oldest_ms: u64) {
         let is_full = |state: &Self| state.entries.len() > EVENTS_MAX || state.bytes > BYTES_MAX;
         if !is_full(self) && self.entries.values().all(|entry| entry.unix_ms >= oldest_ms) {

@@ -27,8 +27,9 @@ const LABEL_BYTES_MAX: u64 = 512;
 
 pub(super) struct Directory(pub(super) PathBuf);
 
-/// Runs `work` on another thread and with a time limit, because a share may hang. The limit grows with `bytes`, the
-/// amount that `work` writes. `shown` is the path for error messages.
+/// Runs `work` on another thread and with a time limit, because a share may hang. The limit grows with `bytes`, which
+/// is the amount of writing that it allows for, or 0 for an access that writes no content. `shown` is the path for
+/// error messages.
 async fn blocking<T: Send + 'static>(
     shown: &Path,
     bytes: u64,
@@ -134,7 +135,7 @@ impl Listing {
         for entry in entries.by_ref().take(PAGE) {
             let (name, kind) = entry?;
             count += 1;
-            // A file server shows its snapshots and deleted files under these names.
+            // Under these names a file server shows its snapshots, and fsck the files that it has recovered.
             let is_internal = [".snapshot", ".zfs", "lost+found"].map(OsStr::new).contains(&&*name);
             let name = Path::new(&directory).join(name).display().to_string();
             // A name with `#` is an unfinished upload.
@@ -220,6 +221,8 @@ impl Store for Directory {
             while let Some(piece) = content.try_next().await? {
                 file = blocking(&shown, PIECE as u64, move || file.write_all(&piece).map(|()| file)).await?;
             }
+            // `finish` syncs the file, so its time limit grows with the size, but by a sixteenth of what writing it
+            // gets.
             self.access(name, size / 16, move |path| finish(path, file, label, mode))
                 .await
         };
