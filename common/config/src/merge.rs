@@ -29,7 +29,7 @@ pub fn with_shared(file: &Path, text: &str, source: &str) -> Result<String, Conf
     let mut merge = Merge {
         trailing: text_of(Some(target.trailing())),
         own_text: text,
-        orphans: String::new(),
+        orphaned_comments: String::new(),
         // This lies after every existing table, and leaves room for the appended ones.
         end: isize::MAX / 2,
     };
@@ -52,7 +52,7 @@ pub fn with_shared(file: &Path, text: &str, source: &str) -> Result<String, Conf
     if differs("unit") {
         merge.units(root, &tables(source.get("unit").cloned()));
     }
-    target.set_trailing(merge.trailing + &merge.orphans);
+    target.set_trailing(merge.trailing + &merge.orphaned_comments);
     let merged = target.to_string();
     // Read the result again, to make sure that the edits have produced the wanted settings.
     if let Ok(found) = shared_settings(&Document::of(file, &merged))
@@ -110,7 +110,7 @@ struct Merge<'a> {
     /// The comments after the target's last key.
     trailing: String,
     /// The comments of removed tables and keys. They move to the end of the file.
-    orphans: String,
+    orphaned_comments: String,
     /// The position of the table that was appended last.
     end: isize,
 }
@@ -183,7 +183,7 @@ impl Merge<'_> {
                 key.leaf_decor_mut().set_prefix(take(&mut comments) + &above);
             }
         }
-        self.orphans += &comments;
+        self.orphaned_comments += &comments;
         for (key, item) in source.iter().filter_map(|(name, _)| source.get_key_value(name)) {
             if !is_own(key.get()) {
                 set(target, &self.copy_key(key), item);
@@ -231,10 +231,10 @@ impl Merge<'_> {
     fn discard(&mut self, mut table: Table) {
         let above = comment_lines(&text_of(table.decor().prefix()));
         if !above.is_empty() {
-            self.orphans += &format!("\n{above}");
+            self.orphaned_comments += &format!("\n{above}");
         }
         for (key, _) in table.iter_mut() {
-            self.orphans += &comment_lines(&text_of(key.leaf_decor().prefix()));
+            self.orphaned_comments += &comment_lines(&text_of(key.leaf_decor().prefix()));
         }
     }
 }

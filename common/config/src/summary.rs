@@ -30,8 +30,8 @@ pub fn settings(config: &Config) -> HashMap<String, String> {
         ("floors", Some(floors(config.floors))),
         ("timers", Some(timers(&config.timers))),
     ];
-    let said = all.map(|(name, value)| (name.to_owned(), value.unwrap_or_else(|| NONE.into())));
-    said.into_iter().collect()
+    let summaries = all.map(|(name, value)| (name.to_owned(), value.unwrap_or_else(|| NONE.into())));
+    summaries.into_iter().collect()
 }
 
 /// Describes the nodes' priorities and the failback.

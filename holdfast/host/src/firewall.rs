@@ -223,13 +223,13 @@ pub fn fault(config: &Config) -> Result<Option<String>> {
     }))
 }
 
-fn record(config: &Config) -> PathBuf {
+fn admitted_file(config: &Config) -> PathBuf {
     config.file.with_file_name(ADMITTED)
 }
 
 fn admitted(config: &Config) -> Option<BTreeSet<IpAddr>> {
     Some(
-        fs::read_to_string(record(config))
+        fs::read_to_string(admitted_file(config))
             .ok()?
             .lines()
             .filter_map(|line| line.parse().ok())
@@ -251,8 +251,8 @@ fn admit_only(config: &Config, wanted: &BTreeSet<IpAddr>) -> Result<()> {
         firewall.set(config, *peer, false)?;
     }
     let text = String::from_iter(wanted.iter().map(|peer| format!("{peer}\n")));
-    atomic_file::write(&record(config), text.as_bytes(), 0o644)
-        .with_context(|| format!("writing {}", escape::path(record(config))))
+    atomic_file::write(&admitted_file(config), text.as_bytes(), 0o644)
+        .with_context(|| format!("writing {}", escape::path(admitted_file(config))))
 }
 
 /// Opens the ports to the other nodes. The operator must have agreed.

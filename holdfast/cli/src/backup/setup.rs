@@ -90,8 +90,8 @@ impl Setup {
         let mut latest = Vec::new();
         for host in repository.hosts()? {
             // A file system is identified by its creation time. The value is 0 for the host of another cluster.
-            let (host, own) = super::host_and_file_system(&cluster, Some(host));
-            let mut listed = repository.complete(&host, own)?;
+            let (host, file_system) = super::host_and_file_system(&cluster, Some(host));
+            let mut listed = repository.complete(&host, file_system)?;
             if listed.iter().any(|entry| entry.origin == Origin::Own) {
                 return Ok(());
             }

@@ -122,11 +122,11 @@ impl Observer for Operator {
 
     async fn difference(&self, report: Report) {
         let (local, paths) = (self.local.clone(), self.paths.clone());
-        let (what, ino) = words::subject(&local, &report.subject);
+        let (what, ino) = words::describe_subject(&local, &report.subject);
         // Finding a path reads directories, which can take a long time.
-        let path = tokio::task::spawn_blocking(move || paths.of(&local, ino?)).await;
+        let path = tokio::task::spawn_blocking(move || paths.find(&local, ino?)).await;
         let path = path.ok().flatten().unwrap_or_default();
-        let outcome = words::outcome(&self.local, &report.outcome);
+        let outcome = words::describe_outcome(&self.local, &report.outcome);
         if self.differences.fetch_add(1, Ordering::Relaxed) < LOGGED_MAX && !outcome.is_empty() {
             tracing::warn!(what, path, "the replicas differed: {outcome}");
         }

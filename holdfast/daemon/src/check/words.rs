@@ -11,10 +11,10 @@ use holdfast_storage::types::{BLOCK, Ino};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Returns a description of the difference, and the inode to which it belongs.
-pub(super) fn subject(local: &LocalNode, subject: &Subject) -> (String, Option<Ino>) {
+pub(super) fn describe_subject(local: &LocalNode, subject: &Subject) -> (String, Option<Ino>) {
     match subject {
         Subject::Digest => ("the digest of all metadata and checksums".into(), None),
-        Subject::Key(key) => of_key(key),
+        Subject::Key(key) => describe_key(key),
         Subject::Blocks { first, count, corrupt } => {
             let mut what = format!(
                 "data of inode {} at {}, {} bytes",
@@ -38,7 +38,7 @@ pub(super) fn subject(local: &LocalNode, subject: &Subject) -> (String, Option<I
 
 /// Describes a key of the metadata database, and returns the inode to which it belongs. The table in
 /// `holdfast_storage::meta::key` explains the first byte of each key.
-fn of_key(key: &[u8]) -> (String, Option<Ino>) {
+fn describe_key(key: &[u8]) -> (String, Option<Ino>) {
     let ino = key::owner(key);
     let number = ino.map_or_else(String::new, |ino| ino.to_string());
     let tail = key.get(9..).unwrap_or_default();
@@ -62,7 +62,7 @@ fn list(errors: &[IntegrityError]) -> String {
 }
 
 /// Describes the result of a repair. The text is empty if no repair was attempted.
-pub(super) fn outcome(local: &LocalNode, outcome: &Outcome) -> String {
+pub(super) fn describe_outcome(local: &LocalNode, outcome: &Outcome) -> String {
     let names = |nodes: &[NodeId]| local.names_of(nodes).join(" and ");
     match outcome {
         Outcome::NotAttempted => String::new(),
@@ -92,7 +92,7 @@ pub(super) struct Paths {
 impl Paths {
     /// Returns a path to the inode, found through its parent directories. A deeper path is cut to its last `DEPTH_MAX`
     /// components.
-    pub(super) fn of(&self, local: &LocalNode, ino: Ino) -> Option<String> {
+    pub(super) fn find(&self, local: &LocalNode, ino: Ino) -> Option<String> {
         let store = local.handle.store();
         let mut parts = Vec::new();
         let mut at = ino;

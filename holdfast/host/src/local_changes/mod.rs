@@ -55,11 +55,11 @@ struct Known {
 }
 
 impl Known {
-    fn new(found: &Metadata, digest: String) -> Self {
+    fn new(metadata: &Metadata, digest: String) -> Self {
         Self {
-            size: found.size(),
-            modified: (found.mtime(), found.mtime_nsec()),
-            changed: (found.ctime(), found.ctime_nsec()),
+            size: metadata.size(),
+            modified: (metadata.mtime(), metadata.mtime_nsec()),
+            changed: (metadata.ctime(), metadata.ctime_nsec()),
             digest,
         }
     }
@@ -68,10 +68,10 @@ impl Known {
     ///
     /// The ctime counts only if there is a digest. A new ctime then merely causes the file to be hashed again. Without
     /// a digest, it would turn a `chmod` into a reported change.
-    fn describes(&self, found: &Metadata) -> bool {
-        let now = Self::new(found, String::new());
-        (self.size, self.modified) == (now.size, now.modified)
-            && (self.digest.is_empty() || self.changed == now.changed)
+    fn describes(&self, metadata: &Metadata) -> bool {
+        let current = Self::new(metadata, String::new());
+        (self.size, self.modified) == (current.size, current.modified)
+            && (self.digest.is_empty() || self.changed == current.changed)
     }
 }
 
@@ -125,13 +125,13 @@ impl LocalDirectory {
             return self.take_baseline(is_watched);
         };
         let (mut changes, mut pending, mut is_extended) = (Changes::default(), BTreeMap::new(), false);
-        let visited = walk::files(&self.path, is_watched, &mut |file, found| {
+        let visited = walk::files(&self.path, is_watched, &mut |file, metadata| {
             let name = escape::path(file.relative());
             // Skip a file whose metadata shows no change. One that the baseline does not list is presumed unchanged if
             // it is no newer than those that were left out. If none were, the comparison with `None` is false.
             let before = baseline.files.get(&name);
-            let is_unlisted = baseline.unlisted_until >= Some((found.ctime(), found.ctime_nsec()));
-            if before.map_or(is_unlisted, |it| it.describes(found)) {
+            let is_presumed_unchanged = baseline.unlisted_until >= Some((metadata.ctime(), metadata.ctime_nsec()));
+            if before.map_or(is_presumed_unchanged, |it| it.describes(metadata)) {
                 return Ok(());
             }
             if changes.changes.len() == CHANGES_MAX {
@@ -139,22 +139,22 @@ impl LocalDirectory {
                 return Ok(());
             }
             // Hash the file, unless the last scan has done so and it is still the same.
-            let now = match self.pending.get(&name).filter(|it| it.describes(found)) {
+            let current = match self.pending.get(&name).filter(|it| it.describes(metadata)) {
                 Some(known) => known.clone(),
-                None => Known::new(found, digest(file, found)?),
+                None => Known::new(metadata, digest(file, metadata)?),
             };
-            let (before, theirs) = (before.map(|it| it.digest.clone()), replicated(&file.path())?);
+            let (before, replicated_digest) = (before.map(|it| it.digest.clone()), replicated(&file.path())?);
             // Contents that equal the baseline's or the replicated file's are no change (rules 2 and 3).
-            if before.iter().chain(&theirs).any(|it| *it == now.digest) {
-                baseline.files.insert(name, now);
+            if before.iter().chain(&replicated_digest).any(|it| *it == current.digest) {
+                baseline.files.insert(name, current);
                 is_extended = true;
                 return Ok(());
             }
             // The file is changed. Note whether the replicated file is missing, with no digest in the baseline either,
             // or still has the baseline's contents, or neither.
-            let state = match (before, theirs) {
+            let state = match (before, replicated_digest) {
                 (None, None) => Replicated::Missing,
-                (before, theirs) if before == theirs => Replicated::AsBefore,
+                (before, replicated_digest) if before == replicated_digest => Replicated::AsBefore,
                 _ => Replicated::Other,
             };
             changes.changes.push(Change {
@@ -162,10 +162,10 @@ impl LocalDirectory {
                 path: file.relative().as_os_str().as_bytes().to_vec(),
                 access: Some(access::of(file)?),
                 parents: access::of_parents(file)?,
-                digest: now.digest.clone(),
+                digest: current.digest.clone(),
                 replicated: state.into(),
             });
-            pending.insert(name, now);
+            pending.insert(name, current);
             Ok(())
         })?;
         // Do not bring back a baseline that `reset` has deleted during the scan.
@@ -179,14 +179,14 @@ impl LocalDirectory {
 
     fn take_baseline(&mut self, is_watched: &dyn Fn(&Path) -> bool) -> io::Result<u32> {
         let (mut baseline, mut room) = (Baseline::default(), HASHED_BYTES_MAX);
-        let visited = walk::files(&self.path, is_watched, &mut |file, found| {
-            let mut known = Known::new(found, String::new());
+        let visited = walk::files(&self.path, is_watched, &mut |file, metadata| {
+            let mut known = Known::new(metadata, String::new());
             if baseline.files.len() == LISTED_MAX {
                 baseline.unlisted_until = baseline.unlisted_until.max(Some(known.changed));
                 return Ok(());
             }
             if let Some(left) = room.checked_sub(known.size) {
-                (room, known.digest) = (left, digest(file, found)?);
+                (room, known.digest) = (left, digest(file, metadata)?);
             }
             baseline.files.insert(escape::path(file.relative()), known);
             Ok(())
@@ -268,9 +268,9 @@ pub fn full_path(change: &Change) -> PathBuf {
     Path::new(&change.directory).join(relative(change))
 }
 
-fn digest(file: &RootedPath, found: &Metadata) -> io::Result<String> {
+fn digest(file: &RootedPath, metadata: &Metadata) -> io::Result<String> {
     let mut hasher = blake3::Hasher::new();
-    match found.is_symlink() {
+    match metadata.is_symlink() {
         true => hasher.update(file.read_link()?.as_os_str().as_bytes()),
         false => hasher.update_reader(file.open_file(OFlags::RDONLY)?)?,
     };
