@@ -93,7 +93,10 @@ pub async fn settled_status(config: &Config) -> anyhow::Result<ClusterStatus> {
 pub fn obstacle_to_start_of(cluster: &Cluster<'_>, unit: &str) -> Option<String> {
     let node = cluster.active()?.name;
     let agent = agent(cluster)?;
-    (agent.units.iter()).find(|status| status.name == unit && status.state() == UnitState::Healthy)?;
+    let mut units = agent.units.iter();
+    if !units.any(|status| status.name == unit && status.state() == UnitState::Healthy) {
+        return None;
+    }
     let prevents_start =
         |notice: &&Notice| notice.subject == unit && PREVENTS_START.iter().any(|finding| notice.id == finding.kind());
     let why = &agent.notices.iter().find(prevents_start)?.what;

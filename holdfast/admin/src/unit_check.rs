@@ -18,12 +18,13 @@ use crate::escape;
 /// no program from /tmp, so that directory is created next to the configuration, where the files will be later.
 fn copy_to_run(config: &Config, future_files: &[SharedFile]) -> Result<TempDir> {
     let mut builder = tempfile::Builder::new();
-    let copy = match config.file.parent().filter(|_| !future_files.is_empty()) {
-        Some(directory) => builder.prefix(".trial").tempdir_in(directory),
-        None => builder.tempdir(),
+    let copy = match config.file.parent() {
+        Some(directory) if !future_files.is_empty() => builder.prefix(".trial").tempdir_in(directory),
+        _ => builder.tempdir(),
     };
     let copy = copy.context("creating a temporary directory for the profile's files")?;
-    files::install(copy.path(), future_files, &mut Vec::new())?;
+    let mut written = Vec::new();
+    files::install(copy.path(), future_files, &mut written)?;
     Ok(copy)
 }
 
@@ -75,7 +76,8 @@ pub fn probe(future: &Config, text: &str, future_files: &[SharedFile], unit: &Un
         mode: 0o600,
         contents: text.into(),
     };
-    files::install(copy.path(), std::slice::from_ref(&config), &mut Vec::new())?;
+    let mut written = Vec::new();
+    files::install(copy.path(), std::slice::from_ref(&config), &mut written)?;
     let mut agent = Program::new(
         std::env::current_exe()?.with_file_name("vip-agent"),
         Limit::Total(unit.health_timeout + ANSWER_WITHIN),

@@ -64,7 +64,8 @@ impl Drill for DrillService {
         }
         let (events, stream) = mpsc::channel(16);
         if active == local.node().name {
-            local.handle.drill(true).await.map_err(refusal)?;
+            let dry_run = true;
+            local.handle.drill(dry_run).await.map_err(refusal)?;
             tokio::spawn(conduct(self.clone(), request.dry_run, events));
         } else {
             // The request names the active node, so that a node that is no longer active refuses it instead of
@@ -216,7 +217,8 @@ impl Run {
         self.register
             .announce(Key::DrillTerm, self.local.view().term.to_string())
             .await;
-        self.local.handle.drill(false).await.map_err(|why| why.to_string())
+        let dry_run = false;
+        self.local.handle.drill(dry_run).await.map_err(|why| why.to_string())
     }
 
     fn report_step(&self, step: String) {

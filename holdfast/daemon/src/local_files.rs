@@ -64,8 +64,9 @@ impl LocalFilesService {
     pub(crate) async fn watch(self) {
         loop {
             let this = self.clone();
+            let is_forced = false;
             // The notice reports an error.
-            let _ = blocking(move || this.scan(false)).await;
+            let _ = blocking(move || this.scan(is_forced)).await;
             next_turn(EVERY).await;
         }
     }
@@ -150,7 +151,8 @@ impl LocalFilesService {
 impl LocalFiles for LocalFilesService {
     async fn list(&self, request: Request<ListRequest>) -> Result<Response<Changes>, Status> {
         self.answer(request, |this, _| {
-            this.scan(true)?;
+            let is_forced = true;
+            this.scan(is_forced)?;
             let mut all = Changes::default();
             for Changes { changes, omitted } in lock(&this.watched).values().map(|watched| &watched.directory.changes) {
                 let (listed, rest) = changes.split_at(changes.len().min(LISTED_MAX - all.changes.len()));
@@ -183,7 +185,8 @@ impl LocalFiles for LocalFilesService {
             lock(&this.watched)
                 .values_mut()
                 .try_for_each(|watched| watched.directory.dismiss(&request.changes))?;
-            this.scan(true).map(|()| Done {})
+            let is_forced = true;
+            this.scan(is_forced).map(|()| Done {})
         })
         .await
     }

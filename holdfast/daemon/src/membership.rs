@@ -99,7 +99,8 @@ impl Places for MembershipService {
 impl MembershipService {
     async fn permits(&self, name: &str, change: Change) -> Result<(), ChangeRefusal> {
         self.peers.refresh().await;
-        if self.peers.membership().permits(name, change, false).is_err() {
+        let is_idle = false;
+        if self.peers.membership().permits(name, change, is_idle).is_err() {
             // Just after a switchover the peers may still name the former active node.
             tokio::time::sleep(SETTLED_AFTER).await;
             self.peers.refresh().await;

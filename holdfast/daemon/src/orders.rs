@@ -134,7 +134,8 @@ impl Register {
     /// Sets a value, and waits until the peers that answer have it.
     pub(crate) async fn announce(&self, key: Key<'_>, value: String) {
         let key = &key.to_string();
-        if let Err(error) = register::write(self, &register::record(self, key, true, value)).await {
+        let is_on = true;
+        if let Err(error) = register::write(self, &register::record(self, key, is_on, value)).await {
             tracing::warn!(key, %error, "the peers will learn of this value later");
         }
     }

@@ -178,7 +178,8 @@ async fn force(
 ) -> Result<SwitchoverEvent, Status> {
     report_step(events, format!("Warning: {}", drawbacks(&target))).await;
     if target.findings.is_some() {
-        return await_serving(local, peers, switch_over(local, target.name, true, events).await).await;
+        let is_forced = true;
+        return await_serving(local, peers, switch_over(local, target.name, is_forced, events).await).await;
     }
     // A target that reports no `findings` runs an older release. It would pass the active role on to another node, so
     // tell it beforehand that the switchover is forced.

@@ -170,7 +170,8 @@ impl Firewall {
         let ports = if is_open {
             needed_ports(config)
         } else {
-            ports(config, true)
+            let with_enrolment = true;
+            ports(config, with_enrolment)
         };
         if self == Self::Ufw {
             let (verb, peer) = (if is_open { "prepend" } else { "delete" }, peer.to_string());
@@ -244,11 +245,13 @@ fn admit_only(config: &Config, wanted: &BTreeSet<IpAddr>) -> Result<()> {
     };
     for peer in wanted {
         if !firewall.is_open(config, *peer)? {
-            firewall.set(config, *peer, true)?;
+            let is_open = true;
+            firewall.set(config, *peer, is_open)?;
         }
     }
     for peer in admitted(config).unwrap_or_default().difference(wanted) {
-        firewall.set(config, *peer, false)?;
+        let is_open = false;
+        firewall.set(config, *peer, is_open)?;
     }
     let text = String::from_iter(wanted.iter().map(|peer| format!("{peer}\n")));
     atomic_file::write(&admitted_file(config), text.as_bytes(), 0o644)

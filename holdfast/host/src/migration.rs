@@ -78,11 +78,9 @@ pub fn equip(running: &Config, request: &MigrateRequest) -> Result<(Vec<String>,
     let source = future.cluster.nodes[future.this].name.clone();
     let mut notes = crate::survey::prepare_or_warn(&future);
     if let Some(equipment) = request.equipment.as_ref().filter(|_| future.this != running.this) {
-        notes.extend(crate::equipment::install(
-            running,
-            &crate::equipment::split(equipment).0,
-            true,
-        )?);
+        let (early, _) = crate::equipment::split(equipment);
+        let may_replace = true;
+        notes.extend(crate::equipment::install(running, &early, may_replace)?);
     }
     let mut images = Vec::new();
     for unit in own_units(running, &future) {
@@ -189,7 +187,9 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     // All checks have passed. The changes begin here.
     services::take_over(own_units(running, &future))?;
     if let Some(equipment) = &request.equipment {
-        crate::equipment::install(running, &crate::equipment::split(equipment).1, true)?;
+        let (_, password_files) = crate::equipment::split(equipment);
+        let may_replace = true;
+        crate::equipment::install(running, &password_files, may_replace)?;
     }
     // On the node with the PBX's data, the migration can no longer be undone once the first old directory has been set
     // aside, here or in the loop below.

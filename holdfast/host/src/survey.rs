@@ -61,12 +61,11 @@ pub fn is_used_by_phones(own: IpAddr) -> bool {
     let port = |line: &str| u16::from_str_radix(line.split_whitespace().nth(1)?.rsplit(':').next()?, 16).ok();
     let tables = ["udp", "udp6", "tcp", "tcp6"]
         .map(|name| std::fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default());
-    is_only_address(own)
-        && tables
-            .concat()
-            .lines()
-            .filter_map(port)
-            .any(|port| matches!(port, 5060..=5080 | 5160 | 5161))
+    is_only_address(own) && tables.concat().lines().filter_map(port).any(is_usual_sip_port)
+}
+
+fn is_usual_sip_port(port: u16) -> bool {
+    matches!(port, 5060..=5080 | 5160 | 5161)
 }
 
 /// Returns the notices of `of_server` that `holdfast status` also shows: network files that assign a VIP, and faults in

@@ -113,7 +113,8 @@ pub(super) fn check(document: &Document, raw: RawAlerts) -> Alerts {
     if let Some(Err(got)) = raw.webhook.as_deref().map(check_url) {
         document.report(document.expected("alerts.webhook", what, got));
     }
-    let (key, more) = ("alerts.more_webhooks", raw.more_webhooks.unwrap_or_default());
+    let key = "alerts.more_webhooks";
+    let more = raw.more_webhooks.unwrap_or_default();
     let what = &format!("a list of at most {} URLs", Alerts::MORE_WEBHOOKS_MAX);
     document.describe(key, what);
     let too_many = (more.len() > Alerts::MORE_WEBHOOKS_MAX).then_some("more");

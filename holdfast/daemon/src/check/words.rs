@@ -10,22 +10,26 @@ use holdfast_storage::store::identity::hex;
 use holdfast_storage::types::{BLOCK, Ino};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// The length of the part of a metadata key before a name: one byte for its kind, and eight for the inode number.
+const KEY_HEAD_BYTES: usize = 9;
+
 /// Returns a description of the difference, and the inode to which it belongs.
 pub(super) fn describe_subject(local: &LocalNode, subject: &Subject) -> (String, Option<Ino>) {
     match subject {
         Subject::Digest => ("the digest of all metadata and checksums".into(), None),
         Subject::Key(key) => describe_key(key),
         Subject::Blocks { first, count, corrupt } => {
+            let (ino, first_block) = *first;
             let mut what = format!(
                 "data of inode {} at {}, {} bytes",
-                first.0,
-                first.1 * BLOCK,
+                ino,
+                first_block * BLOCK,
                 count * BLOCK
             );
             for node in local.names_of(corrupt) {
                 what += &format!("; {node}: checksum mismatch");
             }
-            (what, Some(first.0))
+            (what, Some(ino))
         }
         Subject::UnreadableKeys(from, errors) => {
             (format!("metadata keys from 0x{}; {}", hex(from), list(errors)), None)
@@ -41,7 +45,7 @@ pub(super) fn describe_subject(local: &LocalNode, subject: &Subject) -> (String,
 fn describe_key(key: &[u8]) -> (String, Option<Ino>) {
     let ino = key::owner(key);
     let number = ino.map_or_else(String::new, |ino| ino.to_string());
-    let tail = key.get(9..).unwrap_or_default();
+    let tail = key.get(KEY_HEAD_BYTES..).unwrap_or_default();
     let what = match key.first() {
         Some(b'i') => format!("attributes (size, owner, mode, times) of inode {number}"),
         Some(b'd') => format!("the name {} in directory {number}", escape::quoted(tail)),
@@ -81,6 +85,10 @@ pub(super) fn describe_outcome(local: &LocalNode, outcome: &Outcome) -> String {
 /// The maximum number of directory entries that one check reads to find paths. After that, differences are reported by
 /// inode number.
 const READ_MAX: u64 = 10_000_000;
+/// The most parent directories that are followed for one path.
+const DEPTH_MAX: usize = 256;
+/// The number of directory entries that are read at once.
+const PAGE: usize = 1024;
 
 /// Finds the paths of inodes for one check.
 #[derive(Default)]
@@ -96,12 +104,12 @@ impl Paths {
         let store = local.handle.store();
         let mut parts = Vec::new();
         let mut at = ino;
-        while at != Ino::ROOT && parts.len() < 256 {
+        while at != Ino::ROOT && parts.len() < DEPTH_MAX {
             let parent = store.inode(at).ok()?.parent;
             // An inode knows its parent but not its name, so search the parent's listing, one page at a time.
             let mut after = 0;
             let name = loop {
-                let entries = store.readdir(parent, after, 1024).ok()?;
+                let entries = store.readdir(parent, after, PAGE).ok()?;
                 after = entries.last()?.0;
                 if self.read.fetch_add(entries.len() as u64, Ordering::Relaxed) > READ_MAX {
                     return None;

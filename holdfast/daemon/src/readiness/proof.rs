@@ -59,7 +59,8 @@ pub(crate) async fn record_healthy_runs(local: Arc<LocalNode>, agent: Arc<AgentL
             _ => recorded.value.clone(),
         };
         if has_changed || fingerprint != recorded.value || unix_ms().abs_diff(recorded.unix_ms) > RENEW_EVERY_MS {
-            register::record(&*register, &key, true, fingerprint);
+            let is_on = true;
+            register::record(&*register, &key, is_on, fingerprint);
         }
     }
 }

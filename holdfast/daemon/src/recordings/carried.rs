@@ -47,8 +47,9 @@ async fn import(session: &Session, request: ImportRequest) -> Result<Imported> {
     }
     // The backup's list may be incomplete. The archive's index has the holds too, so wait until it has been read.
     if part.may_lack_holds {
+        let may_be_unread = false;
         // After a timeout, the index counts as having no holds.
-        let _ = tokio::time::timeout(REINDEX_WITHIN, await_index(session, false)).await;
+        let _ = tokio::time::timeout(REINDEX_WITHIN, await_index(session, may_be_unread)).await;
         answer.expiry_waits = !carried::has_archive_from(session, request.backup_unix_ms)?;
     }
     // Holds may be missing, so nothing may expire until the operator confirms the retention again.

@@ -83,7 +83,8 @@ fn describe_coverage(session: &Session, settings: &Settings) -> Result<Vec<Strin
     while let Some(found) = walk.next_file()? {
         files += 1;
         if let Some(retention) = &retention {
-            let file = session.as_file(&found, true);
+            let is_recording = true;
+            let file = session.as_file(&found, is_recording);
             removed += u64::from(retention.covers(&file));
             protected_files += u64::from(retention.protects(&file.path));
             let mut is_due = false;

@@ -56,7 +56,7 @@ pub(super) async fn purge(
                 refused,
                 ..describe(outcome)
             };
-            tally.note(false, &item.failure);
+            tally.note_failure(&item.failure);
             send(sender, item).await?;
         }
         return Ok(());
@@ -64,7 +64,8 @@ pub(super) async fn purge(
     if archives.is_empty() && session.settings().archive.is_some() {
         // A selected file may be uploaded before the purge reaches it, so the archive is opened anyway. If it cannot be
         // opened, the purge fails only for such a file.
-        archives.extend(session.attach(false).await);
+        let is_replaced = false;
+        archives.extend(session.attach(is_replaced).await);
     }
     // Remove one recording at a time. The catalog, which lists the archived copies, is locked only for that step, so
     // other work goes on and an interrupted command stops between two recordings.
@@ -111,7 +112,8 @@ pub(super) async fn archives(session: &Session, purge: &Purge) -> Result<Vec<Arc
     );
     let mut archives = Vec::new();
     if !samples.is_empty() && session.settings().archive.is_some() {
-        archives.push(session.attach(false).await?);
+        let is_replaced = false;
+        archives.push(session.attach(is_replaced).await?);
     }
     for copy in samples.into_values() {
         for (known, settings) in session.origins(copy)? {

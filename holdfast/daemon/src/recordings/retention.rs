@@ -126,11 +126,13 @@ async fn hold(
         reason,
         unix_ms: session.unix_ms(),
     });
+    let is_replaced = false;
     let archive = session
-        .attach(false)
+        .attach(is_replaced)
         .await
         .context("a hold is kept in the archive, so nothing was changed")?;
-    let _no_reindex = timeout(REINDEX_WITHIN, await_index(session, false))
+    let may_be_unread = false;
+    let _no_reindex = timeout(REINDEX_WITHIN, await_index(session, may_be_unread))
         .await
         .ok()
         .context(NOT_INDEXED)??;

@@ -29,6 +29,9 @@ use tonic::{Request, Response, Status};
 use super::tally::Tally;
 use super::{Sessions, purge};
 
+/// The most messages of one call that wait for the client.
+const QUEUED_MAX: usize = 32;
+
 pub(crate) struct RecordingsService(pub(crate) Arc<Sessions>);
 
 /// The stream of messages with which a call answers.
@@ -81,12 +84,14 @@ impl Output {
 /// This can change the catalog, even for a listing: a missing copy is marked as such, and is uploaded again if its file
 /// exists.
 async fn verify(session: &Session, archive: &mut Option<Result<Archive, Error>>, listed: &Listed, item: &mut Item) {
+    let is_replaced = false;
     let opened = match archive {
         Some(opened) => opened,
-        None => archive.insert(session.attach(false).await),
+        None => archive.insert(session.attach(is_replaced).await),
     };
+    let must_read = true;
     let outcome = match opened {
-        Ok(archive) => session.audit(archive, listed, true).await.map_err(Into::into),
+        Ok(archive) => session.audit(archive, listed, must_read).await.map_err(Into::into),
         Err(error) => Err(anyhow!("{error:#}")),
     };
     match outcome {
@@ -106,7 +111,7 @@ impl RecordingsService {
         let running = running
             .as_ref()
             .ok_or_else(|| Status::failed_precondition("this node is not active"))?;
-        let (sender, receiver) = mpsc::channel(32);
+        let (sender, receiver) = mpsc::channel(QUEUED_MAX);
         let (done, outcome) = oneshot::channel();
         let (session, weak_session) = (Arc::clone(&running.session), Arc::downgrade(&running.session));
         running.threads.run_once("recordings-command", async move || {
@@ -116,7 +121,8 @@ impl RecordingsService {
         // If `work` never returns, it has either panicked or was cancelled at the end of the session.
         let failure = stream::once(async move {
             let why = match outcome.await {
-                Ok(outcome) => format!("{:#}", outcome.err()?),
+                Ok(Ok(())) => return None,
+                Ok(Err(error)) => format!("{error:#}"),
                 Err(_) if is_active() => "the command failed unexpectedly; see the daemon's log".to_owned(),
                 Err(_) => "this node is no longer active; run the command again on the active node".to_owned(),
             };
@@ -153,13 +159,14 @@ impl Recordings for RecordingsService {
     }
 
     async fn repair(&self, request: Request<RepairRequest>) -> Result<Response<Answers<Item>>, Status> {
-        let (tally, request) = (Tally::new(&request, "changed"), request.into_inner());
+        let tally = Tally::new(&request, "changed");
+        let request = request.into_inner();
         self.answer(move |session, sender| async move {
             let mut out = Output { sender, count: 0 };
             let all = async {
                 for path in &request.paths {
                     repair(&session, &request, path, &mut out, &tally).await?;
-                    tally.note(false, out.end_path(&session, path).await?);
+                    tally.note_failure(out.end_path(&session, path).await?);
                 }
                 Ok(())
             };
@@ -169,7 +176,8 @@ impl Recordings for RecordingsService {
     }
 
     async fn purge(&self, request: Request<PurgeRequest>) -> Result<Response<Answers<Item>>, Status> {
-        let (tally, request) = (Tally::new(&request, "removed"), request.into_inner());
+        let tally = Tally::new(&request, "removed");
+        let request = request.into_inner();
         self.answer(move |session, sender| async move {
             let result = purge::purge(&session, &request, &sender, &tally).await;
             tally.finish(result)
@@ -177,7 +185,8 @@ impl Recordings for RecordingsService {
     }
 
     async fn reindex(&self, request: Request<ReindexRequest>) -> Result<Response<Answers<Reindexed>>, Status> {
-        let (tally, is_replaced) = (Tally::new(&request, "added"), request.into_inner().new_archive);
+        let tally = Tally::new(&request, "added");
+        let is_replaced = request.into_inner().new_archive;
         self.answer(move |session, sender| async move {
             let result = tokio::select! {
                 result = reindex(&session, is_replaced, &sender, &tally) => result,
@@ -235,12 +244,14 @@ impl Recordings for RecordingsService {
 async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut Output) -> Result<()> {
     // Apply pending renames of directories first, so that the copies are listed under their current paths.
     session.follow_directories().await?;
-    let (mut archive, mut births) = (None, Births::new());
+    let mut archive = None;
+    let mut births = Births::new();
     let mut walk = session.walk(path)?;
     while let Some(file) = walk.next_file()? {
         let mut item = session.describe(&file, request.verify)?;
+        let is_recording = true;
         if request.verify_archive
-            && let Some(listed) = session.archived(&session.as_file(&file, true))?
+            && let Some(listed) = session.archived(&session.as_file(&file, is_recording))?
         {
             verify(session, &mut archive, &listed, &mut item).await;
         }
@@ -252,7 +263,8 @@ async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut 
         out.send(item).await?;
     }
     // Take all copies of one path together, because `catalog::shown` chooses among them.
-    let (configured, mut copies) = (session.configured_archive()?, catalog::within(session, path).peekable());
+    let configured = session.configured_archive()?;
+    let mut copies = catalog::within(session, path).peekable();
     while let Some(first) = copies.next() {
         let mut same_path = vec![first?];
         while let Some(next) = copies.next_if(|next| next.as_ref().is_ok_and(|next| next.path == same_path[0].path)) {
@@ -287,7 +299,7 @@ async fn reindex(session: &Session, is_replaced: bool, sender: &mpsc::Sender<Rei
     let (added, failures) = archive.read_index(session, &tokio::task::yield_now).await?;
     let failures = Vec::from_iter(failures.iter().map(|(name, error)| format!("{name}: {error}")));
     tally.changed.set(added);
-    failures.iter().for_each(|failure| tally.note(false, failure));
+    failures.iter().for_each(|failure| tally.note_failure(failure));
     lock(&session.work().report).reindex_failure = failures.first().cloned();
     send(sender, Reindexed { added, failures }).await
 }
@@ -307,7 +319,8 @@ async fn repair(
             false => session.repair(file.ino, &file.inode, request.dry_run),
         };
         file.inode = session.inode(file.ino)?.unwrap_or(file.inode);
-        let mut item = session.describe(&file, false)?;
+        let verify = false;
+        let mut item = session.describe(&file, verify)?;
         match outcome {
             Ok(Outcome::Changed) => item.changed = true,
             Ok(Outcome::Unchanged) => {}

@@ -41,6 +41,12 @@ impl Tally {
         }
     }
 
+    /// Counts a failure of something that was not changed. An empty `failure` counts nothing.
+    pub(super) fn note_failure(&self, failure: &str) {
+        let is_changed = false;
+        self.note(is_changed, failure);
+    }
+
     /// Records how the command has ended, reports the summary, and passes `result` on.
     pub(super) fn finish(mut self, result: Result<()>) -> Result<()> {
         self.early_end = result.as_ref().err().map(|error| format!("{error:#}"));

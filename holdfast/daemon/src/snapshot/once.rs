@@ -98,7 +98,8 @@ pub(super) async fn wait_for_turn<'a>(
         }
         let claimed = match claim(context, name, &mut rivals).await {
             Ok(turn) => {
-                let mine = Turn::Mine(context.snapshots.reserve(name, true)?, turn);
+                let temporary = true;
+                let mine = Turn::Mine(context.snapshots.reserve(name, temporary)?, turn);
                 name_reserved_on(&context.peers, name).await.map_or(Ok(mine), Err)
             }
             Err(rival) => Err(rival),

@@ -2,8 +2,8 @@
 //!
 //! 1. The *baseline* lists what the directory held when this node first had the bind.
 //! 2. A file or link is changed if its contents are neither those of the baseline nor those of the replicated file.
-//!    Owners, modes, times and deletions do not count, except for a file that exceeds the baseline's limits. The baseline
-//!    has no digest of such a file, so its times decide whether it differs from the baseline.
+//!    Owners, modes, times and deletions do not count, except for a file that exceeds the baseline's limits. The
+//!    baseline has no digest of such a file, so its times decide whether it differs from the baseline.
 //! 3. A file enters the baseline when it equals the replicated one, or when the operator dismisses its change.
 //!
 //! A *bind* is a local directory over which the active node mounts the replicated one.
@@ -124,14 +124,16 @@ impl LocalDirectory {
         let Some(mut baseline) = self.load()? else {
             return self.take_baseline(is_watched);
         };
-        let (mut changes, mut pending, mut is_extended) = (Changes::default(), BTreeMap::new(), false);
+        let mut changes = Changes::default();
+        let mut pending = BTreeMap::new();
+        let mut is_extended = false;
         let visited = walk::files(&self.path, is_watched, &mut |file, metadata| {
             let name = escape::path(file.relative());
             // Skip a file whose metadata shows no change. One that the baseline does not list is presumed unchanged if
             // it is no newer than those that were left out. If none were, the comparison with `None` is false.
             let before = baseline.files.get(&name);
             let is_presumed_unchanged = baseline.unlisted_until >= Some((metadata.ctime(), metadata.ctime_nsec()));
-            if before.map_or(is_presumed_unchanged, |it| it.describes(metadata)) {
+            if before.map_or(is_presumed_unchanged, |known| known.describes(metadata)) {
                 return Ok(());
             }
             if changes.changes.len() == CHANGES_MAX {
@@ -139,13 +141,18 @@ impl LocalDirectory {
                 return Ok(());
             }
             // Hash the file, unless the last scan has done so and it is still the same.
-            let current = match self.pending.get(&name).filter(|it| it.describes(metadata)) {
+            let current = match self.pending.get(&name).filter(|known| known.describes(metadata)) {
                 Some(known) => known.clone(),
                 None => Known::new(metadata, digest(file, metadata)?),
             };
-            let (before, replicated_digest) = (before.map(|it| it.digest.clone()), replicated(&file.path())?);
+            let before = before.map(|known| known.digest.clone());
+            let replicated_digest = replicated(&file.path())?;
             // Contents that equal the baseline's or the replicated file's are no change (rules 2 and 3).
-            if before.iter().chain(&replicated_digest).any(|it| *it == current.digest) {
+            if before
+                .iter()
+                .chain(&replicated_digest)
+                .any(|digest| *digest == current.digest)
+            {
                 baseline.files.insert(name, current);
                 is_extended = true;
                 return Ok(());
@@ -173,7 +180,9 @@ impl LocalDirectory {
             self.save(&baseline)?;
         }
         changes.changes.sort_by(|one, other| one.path.cmp(&other.path));
-        (self.baseline, self.changes, self.pending) = (Some(baseline), changes, pending);
+        self.baseline = Some(baseline);
+        self.changes = changes;
+        self.pending = pending;
         Ok(visited)
     }
 
@@ -186,13 +195,16 @@ impl LocalDirectory {
                 return Ok(());
             }
             if let Some(left) = room.checked_sub(known.size) {
-                (room, known.digest) = (left, digest(file, metadata)?);
+                known.digest = digest(file, metadata)?;
+                room = left;
             }
             baseline.files.insert(escape::path(file.relative()), known);
             Ok(())
         })?;
         self.save(&baseline)?;
-        (self.baseline, self.changes, self.pending) = (Some(baseline), Changes::default(), BTreeMap::new());
+        self.baseline = Some(baseline);
+        self.changes = Changes::default();
+        self.pending = BTreeMap::new();
         Ok(visited)
     }
 
@@ -204,7 +216,7 @@ impl LocalDirectory {
         };
         for change in changes.iter().filter(|it| self.path == Path::new(&it.directory)) {
             let name = escape::path(relative(change));
-            if let Some(known) = self.pending.get(&name).filter(|it| it.digest == change.digest) {
+            if let Some(known) = self.pending.get(&name).filter(|known| known.digest == change.digest) {
                 baseline.files.insert(name, known.clone());
             }
         }

@@ -231,7 +231,8 @@ impl Store for Directory {
             // An error of the cleanup is ignored, because the upload's own error is the one to report.
             let _ = self.access(name, 0, delete_unfinished).await;
         }
-        outcome?.then_some(()).ok_or(Error::NameTaken)
+        let is_finished = outcome?;
+        if is_finished { Ok(()) } else { Err(Error::NameTaken) }
     }
 
     async fn delete(&self, name: &str) -> Result<()> {
