@@ -1,4 +1,11 @@
-//! `vip-agent --config FILE`: reads the node's configuration and runs the agent until SIGTERM or SIGINT.
+//! `vip-agent --config FILE` reads the node's configuration and runs the agent. SIGTERM and SIGINT stop it. SIGUSR2
+//! ends it too, so that a new agent can take over the running PBX (see restart.rs).
+//!
+//! Two options do one task instead, and exit:
+//!
+//! * `--probe` runs the units' health probes once.
+//! * `--before-start` is run by systemd before it starts a unit's service. It has the running agent decide about the
+//!   service's *permit*, the file without which systemd skips the start (see pbx/units/systemd/permit.rs).
 
 use std::time::Duration;
 
@@ -20,8 +27,8 @@ fn main() -> anyhow::Result<()> {
     }
     // A reload reads the file again, after the change of directory below.
     let file = std::path::absolute(&arguments.config).context("resolving the path of the configuration file")?;
-    // The keys are not loaded, because the agent holds the VIP by talking only to its own machine. An expired
-    // certificate must not take the VIP down.
+    // The TLS keys are not loaded here, because an expired certificate must not take the VIP down. To hold the VIP, the
+    // agent talks only to its own machine. It needs the keys to tell the peers that the daemon has exited.
     let config = vip_agent::load_config(&file).inspect_err(|_| delay_restart())?;
     if arguments.probe {
         return probe(config, arguments.unit.as_deref());

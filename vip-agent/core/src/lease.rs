@@ -67,7 +67,7 @@ impl Orders {
     }
 }
 
-/// One message of the daemon, and the time of its arrival.
+/// One message of the daemon to the agent, and the time of its arrival. Other crates have unrelated types of this name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Facts {
     pub role: Role,

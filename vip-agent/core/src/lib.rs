@@ -2,23 +2,44 @@
 //!
 //! The agent holds the virtual IP addresses (VIPs) and runs the PBX on the node that the daemon has made active. Its
 //! loop, the *driver*, passes one `Event` at a time to `Core::step`, and carries out the `Duty` values that come back.
-//! Each step decides anew from everything that is known (it is level-triggered, not edge-triggered). A lost or late
-//! event therefore delays a duty, but never reverses it. The rules apply in this order:
+//! Each step decides anew from everything that is known (it is level-triggered, not edge-triggered). If an event is
+//! late, the first step after its arrival therefore catches up. The rules apply in this order:
 //!
-//! 1. The VIPs follow the lease alone (`address`, `additional`, `vips`). The commands that move them through an API
-//!    follow the VIPs (`commands`).
-//! 2. The PBX follows the role and the operator's orders (`pbx`, `orders`). It runs on an active node, is left alone
-//!    while the node is suspended, is frozen in a hold, is stopped gracefully in a switchover, and is killed when there
-//!    is no file system.
+//! 1. The VIPs need a valid lease (`address`, `additional`, `vips`). They are added once the previous holder must have
+//!    lost them and the mount is writable. A node that leaves gracefully keeps them until the PBX has stopped. If the
+//!    network must be told where a VIP is, as through a cloud's API, the configured commands `acquire` and `release` do
+//!    that when the VIPs come and go (`commands`).
+//! 2. The PBX follows the role and the operator's orders (`pbx`, `orders`). As a rule, it runs on an active node, is
+//!    left alone while the node is suspended, is frozen in a hold, is stopped gracefully in a switchover, and is killed
+//!    when there is no file system. `Core::goal` has the exceptions.
 //!
-//! docs/glossary.md defines lease, gate, suspension, hold, order, unit and register. This crate adds these terms:
+//! # Terms
+//!
+//! docs/glossary.md defines lease, term, suspension, hold and order. This file also needs these terms:
 //!
 //! * The *facts* are the daemon's latest message about the role, the lease and the orders (`Facts`).
-//! * The *standing* is what those facts allow at a given time (`Standing`).
+//! * The *standing* is what those facts allow at a given time (`Standing`). It changes without a new message when the
+//!   lease expires.
+//! * The *want* is what the standing requires of the VIPs (`Want`), and the *goal* is what it requires of the PBX
+//!   (`Goal`).
+//! * A *unit* is a component of the PBX, such as its database. Calls need the *critical* units.
+//! * The *gate* is the packet filter with which the kernel silences the VIPs when the lease ends, even if the agent
+//!   hangs.
+//! * The *register* holds the values that the nodes share outside the log. A *record* is one value that an agent stores
+//!   there. The records arrive with the facts, and changed ones leave with the agent's report to the daemon. Each node
+//!   has an *agent record*, which one agent leaves for the next (`record`). Other records concern the units and the
+//!   VIPs.
 //! * A method named `hear` or `hear_*` updates the state from an event. It issues no duty.
 //!
-//! This is a crate of its own so that the quick build can optimise it for the simulation without optimising the whole
-//! agent. `vip_agent` re-exports its public items.
+//! The word "hold" has two unrelated meanings here:
+//!
+//! | Meaning | Names |
+//! |---|---|
+//! | This node has, or may have, the VIPs. | `Standing::Holding`, `Want::Hold`, `vip_held`, a VIP's *holder* |
+//! | The PBX is frozen and the VIPs are removed. | `Standing::Held`, `Goal::Hold`, `ends_hold`, *a hold* |
+//!
+//! This is a crate of its own so that a development build can optimise it for the simulation without optimising the
+//! whole agent. `vip_agent` re-exports its public items.
 
 mod additional;
 mod address;
@@ -108,7 +129,7 @@ use pbx::Limits;
 use raised_faults::RaisedFaults;
 use reach::Reach;
 
-/// Items that only `vip-agent` needs. The compatibility promise excludes them.
+/// Items that only `vip-agent` needs. Unlike the other public items, they may change between releases.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::commands::COMMAND_PAUSE;
@@ -132,6 +153,7 @@ pub mod internal {
 }
 
 /// An action that the driver must carry out. The core has made every decision that it needs.
+/// The driver only performs the action, and reports its outcome as an `Event` if it has one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Duty {
     /// Add the VIP to its interface with a limited lifetime.
@@ -167,7 +189,8 @@ pub enum Event {
     Facts(Facts),
     /// The connection to the daemon has ended. The next facts may come from a new process with a new mount.
     Disconnected,
-    /// The process from which the last facts came has provably exited. `boot` is the number of its start.
+    /// The process from which the last facts came has provably exited. `boot` is the random id of that process, and is
+    /// unrelated to the clock `Now::boot`.
     DaemonExited { boot: u64 },
     /// `Changed` and `Peers` concern all VIPs, and the other events concern the first.
     Address(AddressEvent),
@@ -185,7 +208,8 @@ pub enum Event {
         service: Option<String>,
         intervention: Intervention,
     },
-    /// systemd has skipped a start that somebody had requested by name.
+    /// systemd has skipped a start of this unit, because the agent did not permit it. Somebody had asked for that very
+    /// service, as with `systemctl start NAME`. See `starts`.
     StartSkipped { unit: usize },
     /// The operator stops this agent.
     Shutdown,
@@ -249,36 +273,52 @@ const CATCHES_UP_WITHIN: Duration = Duration::from_millis(200);
 /// How long a new agent waits for the first facts before it removes a VIP that it finds on this node.
 const FIRST_FACTS_WITHIN: Duration = Duration::from_secs(1);
 
-/// The state of one agent.
+/// The state of one agent. The agent calls it *the core*. It is unrelated to the Raft `Core` of the replicator.
 pub struct Core {
+    /// How long a suspended node keeps the PBX running.
     grace: Duration,
     /// When this agent started.
     started_at: BootMs,
-    /// The daemon's latest message. It stays when the connection ends.
+    /// The daemon's latest message. It stays when the connection ends. When the daemon provably exits,
+    /// `hear_daemon_exit` changes its role to `Lost`.
     facts: Option<Facts>,
     /// The connection to the daemon has not ended since the last facts.
     is_connection_unbroken: bool,
     /// The first VIP, or `None` if no VIP is configured.
     address: Option<Address>,
+    /// The VIPs after the first.
     additional: Additional,
+    /// Tracks which VIPs the cluster has never served. Such a VIP is not taken from another host that answers for it.
     claims: Option<claims::Claims>,
+    /// The state of the VIP's `acquire` and `release` commands.
     commands: Commands,
+    /// The network checks that tell whether phones can reach the PBX here, and whether another node would do better.
     reach: Reach,
     /// The gate covered all VIPs at its last check.
     is_gated: bool,
+    /// When the gate must silence the VIPs. The method `gate_closes_at` explains zero and `None`.
     gate_closes_at: Option<BootMs>,
+    /// Whether the gate drops the TCP resets with which the kernel refuses connections to a closed port. It drops them
+    /// while the PBX starts, so that callers try again instead of failing.
     refusals: refusals::Refusals,
+    /// The units, each with its state.
     pbx: Pbx,
+    /// The operator's orders, and which of them this node has carried out.
     orders: OrderTracker,
+    /// Whether others, such as an operator or a package, may start a unit through systemd.
     starts: starts::Starts,
+    /// When the role began, and a counter of its changes. They go into the `Mandate`, which is the summary of the role
+    /// and the orders for the code that runs the units.
     role_history: mandate::RoleHistory,
-    /// See `record::Record::ended_stops`.
+    /// For each unit, the Unix time in milliseconds of the last stop by hand on this node that has ended because
+    /// somebody tried to start the unit again. It is a part of the agent record. Rule 3 in `starts` has the reason.
     ended_stops: BTreeMap<String, u64>,
-    /// This agent's record as it is stored in the register.
+    /// This node's agent record as the register has it.
     stored_record: Option<record::Record>,
     /// How the VIP failed under an earlier agent, when this node was last active.
     earlier_vip_failures: Vec<String>,
-    /// The term of the role whose mount the running units use. It is `None` without a role.
+    /// The term of the role that the last facts have reported, or `None` without a role. The running units use that
+    /// role's mount, unless `has_stale_units` is set.
     mount_term: Option<u64>,
     /// Units still run on the mount of an earlier role. Their open files are dead, so they must be killed.
     has_stale_units: bool,
@@ -296,7 +336,9 @@ pub struct Core {
     exit_since: Option<BootMs>,
     /// The report of the daemon's exit that has yet to be sent to the peers.
     exit_notice: Option<ExitNotice>,
+    /// The alarms and events that status shows.
     raised_faults: RaisedFaults,
+    /// When `step` last ran.
     last_step: BootMs,
     /// The agent was paused. Until this time, newer facts may be waiting to be read.
     catching_up_until: BootMs,
@@ -319,6 +361,7 @@ impl Core {
             reach: Reach::default(),
             is_gated: false,
             gate_closes_at: None,
+            // The units may run already, left by an earlier agent. Taking them over does not count as a start.
             refusals: refusals::Refusals::Adopting,
             pbx: Pbx::new(policy.units, now),
             orders: OrderTracker::default(),
@@ -351,13 +394,17 @@ impl Core {
         }
         self.last_step = now.boot;
 
-        // Bring the state up to date, so that every decision below sees the event and the same standing.
+        // Bring the state up to date, so that every decision below sees the event and the same standing. First note
+        // what the event shows about who has served the VIPs, because `hear` consumes it.
         self.follow_claims(&event);
         self.hear(now, event);
         self.note_stopped_units();
+        // The VIPs normally become the source address of the node's routes. That waits while `acquire` needs the node's
+        // own address.
         self.defer_sources(now.boot);
         self.raised_faults.forget_old(now.unix);
         let standing = self.standing(now.boot);
+        // If this agent is about to be replaced and has no role to pass on, it shuts down instead.
         self.settle_exit(standing);
 
         // Decide about the VIPs before the PBX. The duties are carried out in order, so the first VIP is added, renewed
@@ -374,7 +421,9 @@ impl Core {
         }
         self.additional.decide(now, want, &mut self.raised_faults);
 
-        // The `acquire` and `release` commands follow the same `want` as the VIPs, and the gate follows the lease.
+        // The `acquire` and `release` commands follow the same `want` as the VIPs, and the gate follows the lease. The
+        // evidence decides whether `acquire` must be repeated, because the network may have moved the VIP elsewhere.
+        // `reacquire` has the rules.
         let is_held = self.vip_held();
         self.commands.reacquire.evidence = reacquire::Evidence {
             has_quorum: self.facts.as_ref().is_some_and(|facts| !facts.is_alone),
@@ -387,17 +436,22 @@ impl Core {
 
         // Decide about the PBX. The limits are set first, because they restrict what the goal may do to each unit.
         let goal = self.goal(now.boot, standing);
+        // The goal also decides whether systemd may start a unit for somebody else.
         self.update_starts(goal);
         let orders = self.orders.current();
         self.pbx.set_limits(Limits {
             vip_missing: !self.address_ready(),
             maintenance: orders.intent().suspends_supervision(),
             stopped: orders.intent().forbids_starts(),
+            // A stop may wait for an upgrade script of the PBX's vendor only if nothing is urgent: this node stays
+            // active, the agent keeps running, and the stop that the operator has ordered was already carried out.
             spares_scripts: standing == Standing::Holding && !self.is_shutting_down && !self.orders.is_stop_due(),
             orders_unconfirmed: orders.unconfirmed,
             daemon_gone: !self.is_connection_unbroken,
+            // A unit that can restore its calls needs to know whether it will be started again after a stop.
             after_stop: self.after_stop(now.boot, standing),
         });
+        // If the name servers answer no node, a starting unit gets more time.
         if self.reach.is_dns_silent_everywhere(now.boot) {
             self.pbx.wait_for_dns(now.boot);
         }
@@ -408,6 +462,7 @@ impl Core {
         if goal == Goal::Run {
             self.last_run_term = self.role_term;
         }
+        // Time the kill of a lost role's PBX, for `stuck`.
         let is_killing = goal == Goal::Kill && self.may_linger();
         self.killing_since = is_killing.then(|| self.killing_since.unwrap_or(now.boot));
         self.update_reach(now, standing);
@@ -530,13 +585,15 @@ impl Core {
         self.orders.completed.restart
     }
 
-    /// Returns the revision of each `holdfast pbx restart NAME` that this agent has accepted.
+    /// Returns the revision of each `holdfast pbx restart NAME` that this agent has accepted. The key is the *part* of
+    /// the PBX that was named: `UNIT` or `UNIT/SERVICE`.
     #[doc(hidden)]
     pub fn part_restarts(&self) -> HashMap<String, u64> {
         self.orders.parts.clone().into_iter().collect()
     }
 
-    /// Returns the keys and values that the register should have and does not have yet.
+    /// Returns the records that the register should have and does not have yet, by their keys: those of the units, this
+    /// node's agent record, and the list of the VIPs that the cluster has served.
     pub(crate) fn changed_records(&self) -> HashMap<String, String> {
         let claims = self.claims.as_ref().zip(self.facts.as_ref());
         let vips = claims.and_then(|(claims, facts)| claims.changed_record(facts));
@@ -640,20 +697,24 @@ impl Core {
 
     /// Applies a message of the daemon. `self.facts` holds the previous message until the end, for comparison.
     fn hear_facts(&mut self, now: Now, facts: Facts) {
-        // The record comes first. It tells a new agent which orders its predecessor has already carried out.
+        // The agent record comes first. It tells a new agent which orders its predecessor has already carried out.
         self.hear_record(&facts);
         self.role_history.hear(now, self.facts.as_ref(), &facts);
 
-        // Tell the PBX about the circumstances that excuse a failure or give a start more time.
+        // Tell the PBX about the circumstances that bear on its failures. A unit that has failed just before the file
+        // system stopped is *excused*: its failure does not keep this node from becoming active again.
         if matches!(facts.role, Role::Lost | Role::Suspended) {
             self.pbx.excuse(now.boot);
         }
         if facts.role == Role::Handover {
             self.pbx.confirm_failure();
         }
+        // The PBX has been healthy on another node for a whole restart window.
         if facts.role == Role::Standby && facts.stable_elsewhere {
             self.pbx.hear_stable_elsewhere();
         }
+        // Programs have been reading many files or setting their permissions since the last facts. That counts as
+        // progress of a starting unit, whose start timeout is extended by that time.
         if facts.mount_is_scanned
             && let Some(last) = &self.facts
         {
@@ -664,7 +725,7 @@ impl Core {
             self.pbx.hear_free_space(now);
         }
 
-        // Apply the register's records and the operator's orders. `holdfast clear` also ends the VIPs' past failures.
+        // Apply the units' records and the operator's orders. `holdfast clear` also ends the VIPs' past failures.
         self.pbx.hear_records(&facts);
         let is_cleared = self.orders.hear(&facts, now, &mut self.pbx, &mut self.raised_faults);
         if is_cleared || facts.role == Role::Active {
@@ -703,8 +764,8 @@ impl Core {
             }
         }
         self.is_connection_unbroken = true;
-        // Drop an unsent report of the daemon's exit. It must wait until the VIP's previous holder has lost the VIP,
-        // and a new daemon does not know when that is.
+        // Discard an unsent report of an earlier daemon's exit. It could be sent only once the VIP's previous holder
+        // has lost the VIP, and the facts of a new daemon do not tell when that is.
         self.exit_notice = None;
         self.facts = Some(facts);
     }
@@ -723,6 +784,7 @@ impl Core {
             // This node was elected again while it was suspended. The mount has not ended, so the calls continue.
             Some(_) if self.is_connection_unbroken => match last.role {
                 Role::Suspended => true,
+                // The node stays in its role under a new term. Only a promotion means a new mount.
                 Role::Active => facts.role != Role::Promoting,
                 _ => false,
             },
@@ -739,6 +801,17 @@ impl Core {
     }
 
     /// Returns what the lease and the role require of the VIPs. The first arm that matches decides.
+    ///
+    /// | Result | Effect on a VIP |
+    /// |---|---|
+    /// | `Hold` | It is added if it is absent, and renewed. |
+    /// | `Keep` | It is renewed if it is present, but not added. |
+    /// | `Soon` | It is not added yet. The agent probes whether another host has it. |
+    /// | `Lapse` | It is neither renewed nor removed, so the kernel lets it expire. |
+    /// | `Drop` | It is removed. |
+    ///
+    /// `facts.vip_not_before` is the time by which the previous holder has certainly lost the VIP. Each new holder
+    /// waits for that time. The wait assumes that no VIP is renewed with less than `renew_min_lease` of the lease left.
     fn want_address(&self, now: BootMs, standing: Standing) -> Want {
         let Some(address) = &self.address else {
             return Want::Drop;
@@ -779,7 +852,8 @@ impl Core {
 
     /// Returns what the role and the orders require of the PBX. The first arm that matches decides.
     ///
-    /// A graceful stop needs the file system, so a PBX that must end without one is killed.
+    /// A graceful stop needs the file system, so a PBX that must end without one is killed. `Goal::Leave` leaves the
+    /// PBX alone, and `Goal::Hold` freezes it.
     fn goal(&self, now: BootMs, standing: Standing) -> Goal {
         let writable = self.facts.as_ref().is_some_and(|facts| facts.writable);
         match standing {
@@ -814,7 +888,8 @@ impl Core {
     fn update_released_term(&mut self, standing: Standing) {
         let is_all_gone = self.pbx.all_stopped() && self.address_gone();
         match standing {
-            // Only a switchover waits for the command. A node that has lost the role may not reach the API.
+            // Only a switchover waits for the `release` command. A node that has lost the role may be cut off from the
+            // API that this command calls.
             Standing::Handover if self.commands.is_pending(VipCommand::Release) => {}
             Standing::Idle | Standing::Lost | Standing::Handover if is_all_gone => {
                 self.released_term = self.released_term.max(self.role_term);
@@ -834,7 +909,8 @@ impl Core {
             .is_some_and(|facts| facts.stalled && !facts.lease_left(now).is_zero())
     }
 
-    /// Returns true if the PBX is being killed during a hold. Its processes may be waiting for the mount.
+    /// Returns true if the PBX is being killed during a hold. Its processes may be waiting for the mount, so the
+    /// agent's report then asks the daemon to abort the mount.
     pub(crate) fn ends_hold(&self, now: BootMs) -> bool {
         self.standing(now) == Standing::Held && (self.goal(now, Standing::Held) == Goal::Kill || self.pbx.is_dying())
     }
@@ -848,6 +924,7 @@ impl Core {
         self.address.as_ref().is_none_or(Address::ready) && self.additional.are_ready_or_faulty()
     }
 
+    /// Returns true if a VIP has a fault, or if the network checks ask for a failover.
     fn is_vip_unreachable(&self) -> bool {
         self.has_address_fault() || self.reach.gives_up()
     }

@@ -13,7 +13,7 @@ use crate::address::frames::{self, ADVERTISEMENT, ARP, BROADCAST, ICMPV6, IPV6, 
 use crate::error::{Error, Result};
 use crate::netlink::Attachment;
 
-/// At most this many frames are read at once, so that a flood cannot delay a renewal.
+/// At most this many frames are read at once, so that a flood cannot delay the renewal of the VIP's lifetime.
 const FRAMES_MAX: usize = 256;
 /// A nonce option (RFC 3971) that distinguishes the nodes' solicitations from those of phones and routers.
 const PROBE_MARK: &[u8; 8] = b"\x0e\x01holdfa";
@@ -129,6 +129,8 @@ fn probe(address: IpAddr, own_mac: Mac) -> Vec<u8> {
             message.extend(own_mac);
             message.extend(PROBE_MARK);
             // From the unspecified address, the answer would go to all hosts and overwrite their caches.
+            // So the probe comes from the link-local address that the MAC address yields (modified EUI-64, RFC 4291):
+            // its universal/local bit is inverted, and ff:fe is inserted in the middle.
             let [a, b, c, d, e, f] = own_mac;
             let link_local = Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
             frames::icmpv6((own_mac, group_mac), link_local, group, message)

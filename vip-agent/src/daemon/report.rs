@@ -1,4 +1,7 @@
 //! Builds the agent's report to the daemon from the core's state, the configuration and the inventory of this node.
+//!
+//! The *core* is the agent's state machine (`vip_agent_core`). The *inventory* holds the results of the periodic checks
+//! of this node's software and ports (`pbx::software`).
 
 use std::time::Duration;
 
@@ -20,6 +23,7 @@ pub(crate) struct Reporter {
     release_within: Duration,
     pid: u64,
     inventory: watch::Receiver<Inventory>,
+    /// The units in effect. Its `stop_timeout_ms` covers only the units, and `report` adds `release_within`.
     units: UnitsConfig,
     /// The units and services that have a SIP probe.
     sip_probes: Vec<Part>,
@@ -74,6 +78,7 @@ impl Reporter {
 
     pub(crate) fn report(&self, core: &Core, gate_problem: Option<&str>, now: Now) -> AgentReport {
         let inventory = self.inventory.borrow().clone();
+        // The core fills in what concerns the role and the faults. The fields below complete that.
         let of_role = role_report_with(core, now, inventory.faults());
         AgentReport {
             units: core
@@ -82,6 +87,7 @@ impl Reporter {
                 .map(|unit| self.unit_status(unit))
                 .collect(),
             part_restarts: core.part_restarts(),
+            // This tells the daemon that the agent supports `holdfast pbx restart NAME`. An older one does not.
             restarts_parts: true,
             failed_unit: core.unit_that_failed_here().unwrap_or_default().to_owned(),
             phase: core.phase(now.boot),
@@ -111,6 +117,7 @@ impl Reporter {
             server: inventory.server,
             software_fingerprint: inventory.fingerprint,
             units_config: Some(UnitsConfig {
+                // The reported time includes the VIP's release command.
                 stop_timeout_ms: self.stop_timeout().as_millis() as u64,
                 ..self.units.clone()
             }),

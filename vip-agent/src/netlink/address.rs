@@ -5,7 +5,8 @@
 //! static address together with the VIP. The node's route to its own network is never touched.
 //!
 //! An *instance* is one entry for the VIP in the kernel's list of addresses. Besides the main one, there is an instance
-//! for each of `Netlink::peers`, which rule 3 in `source.rs` explains.
+//! for each of `Netlink::peers`. These make the VIP the source of routes outside the main table. The header of
+//! `source.rs` has an example.
 
 use std::net::IpAddr;
 
@@ -151,6 +152,7 @@ impl Netlink {
 fn promote_secondaries(index: u32) -> std::io::Result<()> {
     const IFLA_INET_CONF: u16 = 1;
     const IPV4_DEVCONF_PROMOTE_SECONDARIES: u16 = 20;
+    // A netlink attribute has two bytes for its length, which includes this header, two for its type, and its value.
     let nest =
         |inner: Vec<u8>, kind: u16| [&(4 + inner.len() as u16).to_ne_bytes()[..], &kind.to_ne_bytes(), &inner].concat();
     // The value 1 is wrapped in these nested attributes, the innermost first.

@@ -25,6 +25,7 @@ fn request(protocol: i32, kind: u16, flag: i32, body: &[u8], mut each: impl FnMu
     socket.set_read_timeout(Some(ANSWER_WITHIN))?;
     let length = (HEADER_BYTES + body.len()) as u32;
     let flags = (libc::NLM_F_REQUEST | flag) as u16;
+    // The header has the length, the type, the flags, and then a sequence number and a port id, which stay zero.
     socket.send(
         &[
             &length.to_ne_bytes()[..],

@@ -1,7 +1,8 @@
 //! Lists the routes in bounded memory. A blocklist can have 100,000 of them, so only those that matter are parsed.
 //!
 //! A listing always has this agent's own routes, and those that cover the VIP, such as the default route. It also has
-//! the best route to the destination of each route that it keeps. Of the rest, it has the first ones up to a limit.
+//! the best route to the destination of each route that it keeps. Of the rest, it has the first ones up to a limit. It
+//! never has the local table, or the entries that the kernel has cached.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,8 +16,9 @@ use super::route::{LOCAL, MAIN, PROTOCOL};
 use super::{Netlink, bytes_at, dump};
 use crate::error::{Error, Result};
 
-/// The limits for the routes that may leave by a VIP's interface, and for all others.
+/// The limit for the routes that may leave by a VIP's interface. `source.rs` makes copies of these.
 pub(super) const COPIED_MAX: usize = 4096;
+/// The limit for all other routes.
 const OTHERS_MAX: usize = 1024;
 /// The size of `struct rtmsg`.
 const HEADER_BYTES: usize = 12;
@@ -50,6 +52,8 @@ struct Summary {
 impl Summary {
     /// Returns `None` for the local table, and for the redirects and path MTUs that the kernel has learned.
     fn of(message: &[u8]) -> Option<Self> {
+        // The fields of `struct rtmsg` that are skipped are the family, the source's prefix length, the type of service
+        // and the scope.
         let [_, prefix, _, _, table, protocol, _, kind, flags @ ..] = bytes_at::<HEADER_BYTES>(message, 0)?;
         let mut route = Self {
             table: table.into(),

@@ -91,6 +91,7 @@ pub(crate) fn bounds(address: IpAddr, prefix: u8) -> (IpAddr, IpAddr) {
 /// The first and the last host of the VIP's network, other than the VIP.
 fn samples(vip: IpAddr, prefix: u8) -> Vec<IpAddr> {
     let (lowest, highest) = bounds(vip, prefix);
+    // A network of one or two addresses has no network or broadcast address to skip.
     let mut hosts = if host_mask(vip, prefix) > 1 {
         vec![map_bits(lowest, |bits| bits + 1), map_bits(highest, |bits| bits - 1)]
     } else {

@@ -1,5 +1,5 @@
 //! Reads and changes the kernel's addresses, routes and rules through netlink. Nothing here depends on roles or leases:
-//! the core decides when each operation is due.
+//! the agent's state machine (`vip_agent_core`) decides when each operation is due.
 
 mod address;
 mod dump;
@@ -51,7 +51,8 @@ pub struct Netlink {
     pub(crate) attachment: Option<Attachment>,
     /// The VIP was added by this agent and has not been dropped since.
     is_held: bool,
-    /// The next hops in other tables than the main one. The VIP has a further instance for each, with it as the peer.
+    /// The next hops of the routes outside the main table. The VIP is added once more for each, with the next hop as
+    /// its peer. `source.rs` explains why.
     pub(crate) peers: watch::Sender<BTreeSet<IpAddr>>,
     /// The main table had a default route at the last `set_source`.
     pub(crate) has_default_route: bool,

@@ -22,6 +22,7 @@ impl Netlink {
         ) else {
             return Ok(());
         };
+        // The traffic is redirected if the kernel uses a gateway that the routing table does not name.
         let configured_gateways = gateways(&configured.attributes);
         let mut used_gateways = gateways(&used.attributes).into_iter();
         if configured_gateways.is_empty() || used_gateways.any(|gateway| configured_gateways.contains(&gateway)) {

@@ -1,4 +1,7 @@
 //! Reads and compares the kernel's route messages. It does no I/O.
+//!
+//! A *copy* is a route that the agent adds to make the VIP the source address, modelled on one of the node's own routes
+//! (see `source.rs`).
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -57,6 +60,7 @@ pub(super) fn set(route: &mut RouteMessage, attribute: RouteAttribute) {
     route.attributes.push(attribute);
 }
 
+/// Returns true if an agent has added the route.
 pub(super) fn is_ours(route: &RouteMessage) -> bool {
     route.header.protocol == RouteProtocol::Other(PROTOCOL)
 }

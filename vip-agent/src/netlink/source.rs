@@ -1,20 +1,60 @@
 //! Makes the VIP the source address of what this node sends, without changing the node's own routes. To do so, the
 //! agent adds *copies* of those routes, which take precedence. `docs/adr/0006-lease-and-address.md` has the reasons.
 //!
+//! For example, a node has the VIP 10.0.0.9 and this route in its main table:
+//!
+//! ```text
+//! default via 10.0.0.1 dev eth0
+//! ```
+//!
+//! The agent adds these two *halves* as its copy. The protocol number marks them as the agent's (`is_ours`).
+//!
+//! ```text
+//! 0.0.0.0/1   via 10.0.0.1 dev eth0 proto 74 src 10.0.0.9 metric 2000000000
+//! 128.0.0.0/1 via 10.0.0.1 dev eth0 proto 74 src 10.0.0.9 metric 2000000000
+//! ```
+//!
+//! A route's *key* is its table, destination, prefix length and type of service. Of the routes with one key, the kernel
+//! lists the best one first, and uses it. Each VIP has a `Netlink` of its own, whose `siblings` are all VIPs of the
+//! node.
+//!
+//! # Rules
+//!
 //! Comments in this file refer to these rules by number:
 //!
 //! 1. The best route to each destination gets a copy if it leaves by the VIP's interface. So does the VIP's network if
-//!    the node has no route to it.
-//! 2. A copy consists of the two halves of the prefix. They are more specific than the route, and no command that names
-//!    the route can hit them. A route that cannot be halved gets its copy in front of it.
-//! 3. A copy names the VIP as its source, so the kernel ends its effect together with the address. IPv4 does that only
-//!    in the main table. In another table, a copy names no source and has a scope that is unique to the VIP (`scope`).
-//!    The VIP is added once more with that scope for each next hop (`Netlink::peers`), and the kernel chooses these
-//!    addresses as the source for as long as they exist. A route there keeps a source that belongs to a tunnel.
+//!    the node has no route to it. The exceptions are the routes of tunnels, and a route outside the main table whose
+//!    source is in no VIP's network (`Netlink::copy`).
+//! 2. A copy consists of the two halves of the prefix. They are more specific than the route, and a command such as `ip
+//!    route del default` still hits the original. A route that cannot be halved, such as one to a single host, gets a
+//!    whole copy in front of it. An IPv6 route of that kind gets none if it already has the best metric.
+//! 3. A copy must lose its effect together with the VIP, even if no agent runs. It therefore names the VIP as its
+//!    source (`src`), and the kernel does the rest. For IPv4, that works only in the main table. The next section
+//!    describes the copies in other IPv4 tables.
 //! 4. Several VIPs of one family may share an interface. A route then gets the first VIP whose network contains its
 //!    gateway or its destination, and otherwise the first VIP.
 //! 5. Link-local destinations keep the node's own source, because a cloud's metadata service answers only that. A route
 //!    to them gets no copy, and a wider route gets a further copy for them alone, which names no source.
+//!
+//! # IPv4 tables other than the main one
+//!
+//! A copy there names no source, so the kernel chooses one among the addresses of the interface. The agent steers that
+//! choice with two more settings:
+//!
+//! * The copy has a *scope* that is unique to the VIP (`Netlink::scope`).
+//! * For each next hop, the VIP is added once more with that scope, and with the next hop as its *peer*
+//!   (`Netlink::peers`).
+//!
+//! If the route of the example is in table 100, the halves and the further address are:
+//!
+//! ```text
+//! 0.0.0.0/1   via 10.0.0.1 dev eth0 table 100 proto 74 scope site metric 2000000000
+//! 128.0.0.0/1 via 10.0.0.1 dev eth0 table 100 proto 74 scope site metric 2000000000
+//! inet 10.0.0.9 peer 10.0.0.1/32 scope site eth0
+//! ```
+//!
+//! The kernel prefers this address for as long as it exists. It expires like the VIP itself. The copy then stays, but
+//! sends from the node's own address.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +87,8 @@ const HALF_METRIC: u32 = 2_000_000_000;
 /// source, packets would leave unencrypted.
 const IPSEC_TABLE: u32 = 220;
 
-/// The realm that marks the IPv4 routes of the VIP at this position, so that a firewall rule can match them.
+/// Returns the *realm* of the VIP at this position in the configuration. A realm is a number on an IPv4 route that a
+/// firewall rule can match.
 pub(crate) fn realm(position: usize) -> u16 {
     7400 + position as u16
 }
@@ -60,7 +101,8 @@ pub(crate) struct Sibling {
     pub interface: Option<u32>,
 }
 
-/// The tables that can choose a source address, each with the `suppress_prefixlength` of its rules.
+/// The tables that can choose a source address, each with the `suppress_prefixlength` values of its policy rules. Such
+/// a rule ignores a route of the table whose prefix is no longer than the value.
 type Tables = BTreeMap<u32, Vec<u32>>;
 
 impl Netlink {
@@ -171,6 +213,7 @@ impl Netlink {
     /// Returns the copies that should exist, and notes the peers that they need.
     fn plan(&mut self, routes: &[RouteMessage], tables: &Tables, link: &Attachment) -> Vec<RouteMessage> {
         let network = self.network_route(routes, link);
+        // Only the node's own, live routes are copied, and none that applies to certain source addresses only.
         let mut seen = BTreeSet::new();
         let own = routes.iter().filter(|route| {
             !is_ours(route) && !route.header.flags.contains(RouteFlags::Dead) && route.header.source_prefix_length == 0
@@ -182,11 +225,17 @@ impl Netlink {
             let Some((mut copy, suppressed)) = self.copy(route, link).zip(tables.get(&table(route))) else {
                 continue;
             };
+            // Choose the VIP for this route (rule 4). Without a gateway, the destination stands in for the next hop.
             let mut next_hops = gateways(&route.attributes);
             if next_hops.is_empty() {
                 next_hops.extend(selector(route).1.and_then(ip_of));
             }
             let chosen = self.source_towards(next_hops.first().copied(), link);
+            // Each VIP plans for itself, so exactly one of them must add the copy:
+            //
+            // * A copy that names its source is added by the chosen VIP.
+            // * A copy without a source is added by the first VIP of the interface (`owns`), with the chosen VIP's
+            //   scope. The chosen VIP contributes the addresses with the peers.
             let is_source = chosen == self.vip;
             let names_source = source(&copy).is_some();
             if !names_source {
@@ -212,6 +261,7 @@ impl Netlink {
     ) -> Vec<RouteMessage> {
         let network = IpAddr::from(LINK_LOCAL);
         let length = LINK_LOCAL_PREFIX;
+        // Find the routes that cover the link-local network, and keep the most specific one of each table.
         let mut covering: Vec<_> = own
             .filter(|route| {
                 let (table, prefix, destination, _) = key(route);
@@ -224,6 +274,7 @@ impl Netlink {
             .collect();
         covering.sort_by_key(|route| (table(route), Reverse(route.header.destination_prefix_length)));
         covering.dedup_by_key(|route| table(route));
+        // Narrow each copy to that network, so that it outranks the halves, and let it name no source.
         let narrowed = |mut copy: RouteMessage| {
             copy.header.destination_prefix_length = length;
             copy.attributes
@@ -272,8 +323,11 @@ impl Netlink {
                 .any(|sibling| same_network(address, sibling.address, sibling.prefix))
     }
 
-    /// Returns the scope for this VIP's copies outside the main table (rule 3). A route takes the address with the
-    /// narrowest scope that is not narrower than its own, so each VIP has a different scope.
+    /// Returns the scope for the copies of `vip` outside the main table, and for its addresses with a peer.
+    ///
+    /// A higher number is a narrower scope: global is 0, site 200 and link 253. The first VIP gets 200, the second 199,
+    /// and so on. A route takes the address with the highest scope that does not exceed its own. So a copy with the
+    /// scope 199 passes over the first VIP, and prefers the second to the node's own global addresses.
     pub(super) fn scope(&self, vip: IpAddr) -> u8 {
         let position = self.siblings.iter().position(|sibling| sibling.address == vip);
         libc::RT_SCOPE_SITE.saturating_sub(position.unwrap_or(0) as u8)
@@ -296,7 +350,9 @@ impl Netlink {
             };
             return [lowest, highest].map(half).into();
         }
-        // Two IPv6 routes of one metric would share the traffic, and a metric of 0 means 1024.
+        // The copy stays whole. In IPv4 it keeps the original's metric, and `put_in_front` gives it precedence. Two
+        // IPv6 routes of one metric would share the traffic, so that copy needs a lower metric. There is none below 1,
+        // because the kernel reads 0 as 1024.
         match metric(&copy) {
             _ if self.vip.is_ipv4() => {}
             0 | 1 => return Vec::new(),
@@ -322,7 +378,9 @@ impl Netlink {
         copy
     }
 
-    /// Returns true for a copy that is no other VIP's. One without a source belongs to the first VIP of its interface.
+    /// Returns true if the route is a copy that this VIP adds and removes. A copy belongs to the VIP that it names as
+    /// its source. One without a source belongs to the first VIP of its family on its interface. If no VIP matches,
+    /// each of them treats the copy as its own.
     fn owns(&self, route: &RouteMessage) -> bool {
         let is_owner = |vip: &&Sibling| match source(route) {
             Some(source) => vip.address == source,
@@ -406,6 +464,7 @@ impl Netlink {
         for rule in rules {
             let mut table = rule.header.table.into();
             let mut suppressed = None;
+            // The rule must not select by source address. `iif lo` selects what this node itself sends.
             let mut applies = rule.header.src_len == 0;
             for attribute in rule.attributes {
                 match attribute {

@@ -30,7 +30,8 @@ const NO_INTERFACE: u32 = u32::MAX;
 /// The self-test accepts a kernel whose clock is at most this far ahead of the agent's.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 
-/// The loaded programs and their map. Dropping this does not detach the programs; `remove` does.
+/// The VIPs' gate: the loaded programs and their map. It is unrelated to the gate at which requests to the file system
+/// wait. Dropping this does not detach the programs; `remove` does.
 pub(crate) struct Gate {
     map: Map,
     ingress: Program,

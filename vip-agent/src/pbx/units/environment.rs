@@ -34,7 +34,7 @@ impl Environment {
             .find_map(|(name, path)| (name == "HOLDFAST_MOUNT").then_some(path.as_str()))
     }
 
-    /// Whether one of these words contains the mount path.
+    /// Returns true if the mount path is known, and one of these words contains it or the name `HOLDFAST_MOUNT`.
     pub(crate) fn mount_is_named_in(&self, words: &[String]) -> bool {
         self.mount().is_some_and(|path| {
             words

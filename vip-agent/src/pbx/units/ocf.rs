@@ -31,7 +31,8 @@ pub(crate) struct Ocf {
     sandbox: Arc<Sandbox>,
     /// Held during `start`. Resource agents do not expect a `monitor` at the same time.
     starting: Mutex<()>,
-    /// True if the resource was started or seen running, and no `stop` action has run to its end since.
+    /// True if `start` was called or `runs` has found the resource running, and no `stop` action has run to its end
+    /// since. `check` does not set it.
     may_run: AtomicBool,
     /// The error of the last `monitor`, if it exited with OCF_ERR_INSTALLED (5).
     not_installed: Setting<Option<String>>,
@@ -163,7 +164,8 @@ impl UnitKind for Ocf {
         if self.sandbox.cgroup.populated() {
             return Ok(true);
         }
-        // An interval of zero tells the agent that this is a probe, for which the resource may well be stopped.
+        // An interval of zero tells the resource agent that this is a probe, for which the resource may well be
+        // stopped.
         match self.monitor(Duration::ZERO).await {
             Monitor::Running => {
                 self.may_run.store(true, Ordering::Relaxed);

@@ -1,4 +1,7 @@
 //! Builds the runners for the units of a configuration, and decides which running units survive a reload.
+//!
+//! A *runner* starts, stops and checks one unit. A *reload* reads the units from the configuration file again while the
+//! agent runs. A *bind* mounts a replicated directory over a local one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +14,12 @@ use super::{Binds, ClusterView, Environment, Runner, UnitContext};
 /// One unit of the configuration, with its runner.
 #[derive(Clone)]
 pub(crate) struct Member {
-    /// See `core::ReloadedUnit::id`.
+    /// The number by which the core's duties name the unit. A unit that keeps running through a reload keeps its id,
+    /// and no id is used twice.
     pub id: usize,
     pub config: Unit,
     pub runner: Arc<Runner>,
-    /// Whether the last reload added or changed the unit.
+    /// True if the last reload has added or changed the unit. Before the first reload, it is true for every unit.
     pub is_changed: bool,
 }
 

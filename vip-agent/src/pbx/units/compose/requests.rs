@@ -74,7 +74,11 @@ impl Requests {
         self.own_stops.insert(id.to_owned());
     }
 
-    /// Applies one event of a container. Returns true if somebody else has caused it.
+    /// Applies one event of a container. Returns true if the event belongs to somebody else's request, and has set the
+    /// state of that request.
+    ///
+    /// The caller must pass `Action::Create` only for a container that the agent has not created. `note_event` in
+    /// owner/events.rs sees to that.
     pub(super) fn apply_event(&mut self, service: &str, id: &str, action: Action, now: BootMs) -> bool {
         let is_stopping = matches!(
             self.by_service.get(service),
@@ -99,11 +103,13 @@ impl Requests {
                     until: now.plus(REPORTED_WITHIN),
                 })
             }
-            // Each request causes its own `stop`, so that of somebody else's request still counts.
+            // The agent and somebody else may both have asked to stop the container, and each request causes a `stop`.
+            // This guard uses up the agent's entry, so a second `stop` reaches the next arm.
             Action::Stop if self.own_stops.remove(id) => None,
             Action::Stop => is_stopping.then_some(Request::Unconfirmed {
                 until: now.plus(STOPS_WITHIN),
             }),
+            // Nobody has requested this stop, so the state expires at once.
             Action::EngineEnds => is_stopping.then_some(Request::Stopping { until: now }),
             Action::Destroy => {
                 for ids in [&mut self.own_starts, &mut self.own_stops, &mut self.running] {
@@ -117,6 +123,7 @@ impl Requests {
                 is_stopping.then_some(Request::Stopped(self.stops))
             }
         };
+        // Without a new state, the service keeps the one that it has.
         self.by_service
             .extend(request.map(|request| (service.to_owned(), request)));
         request.is_some()

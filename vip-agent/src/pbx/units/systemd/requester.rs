@@ -1,5 +1,9 @@
-//! Finds out who has requested the start of a service that is waiting for its permit (see `permit`). systemd does not
-//! report that, so it is inferred from the running `systemctl` commands and the state of the machine.
+//! Finds out who has requested the start of a service that is waiting for its *permit*, the file without which systemd
+//! skips the start (see `permit`). systemd does not report the requester, so it is inferred from the running
+//! `systemctl` commands and the state of the machine.
+//!
+//! It matters when an operator has stopped the unit. `Mandate::refuses_start` then refuses an automatic start, as by a
+//! boot or a package, and allows one that somebody has asked for.
 
 use vip_agent_core::internal::Requester;
 
@@ -31,6 +35,7 @@ struct Evidence {
 
 impl Evidence {
     fn requester(&self) -> Requester {
+        // A command is automatic if a package's script runs it, or if a service runs it during the boot.
         let is_automatic = |command: &Systemctl| command.is_of_package || (self.is_booting && command.is_of_service);
         if !self.commands.iter().all(is_automatic) {
             Requester::ByName
@@ -49,6 +54,7 @@ impl Systemd {
     /// Returns who has requested the waiting start. Returns `None` if no start waits, because the service runs already
     /// or the job was cancelled.
     pub(crate) async fn requester(&self) -> Option<Requester> {
+        // Without systemd's answer, assume the requester with the fewest rights, which cannot end an operator's stop.
         let Ok(reading) = self.read().await else {
             return Some(Requester::Automatic);
         };

@@ -67,8 +67,8 @@ impl Owner {
             else {
                 return Ok(());
             };
-            // Create nothing during an unfinished upgrade, because the vendor's script may be using the same container
-            // names.
+            // Create nothing during an unfinished upgrade, because the PBX's upgrade script may be using the same
+            // container names.
             if step.mandate.is_active && self.is_data_in_doubt(step, since)? {
                 return Ok(());
             }
@@ -96,6 +96,7 @@ impl Owner {
         let (containers, mut outdated) = (self.listed(step, creation.since)?, Vec::new());
         for name in &creation.names {
             let own = Vec::from_iter(of_service(&containers, name));
+            // The minimum of the booleans is `Some(true)` only if there are containers and all are current.
             if !own.iter().any(|container| container.state.runs())
                 && poll_all(
                     own.iter()

@@ -47,7 +47,7 @@ impl Listener {
     }
 }
 
-/// Translates one of Docker's events for `conversion`.
+/// Translates one of Docker's events for `conversion`, which judges whether an upgrade of the data has succeeded.
 fn work_event(action: &str, attributes: &HashMap<String, String>) -> Option<conversion::Event> {
     use conversion::Event::*;
     let is_success = attributes.get("exitCode").is_some_and(|code| code == "0");
@@ -210,6 +210,7 @@ impl Owner {
             |stop_signal| signal == Some(stop_signal),
         );
         let action = match action.as_str() {
+            // The agent's own containers have a `definition`, so only a creation by somebody else counts.
             "create" if container.definition.is_none() => Action::Create,
             "start" => Action::Start,
             "kill" if is_stop_signal => Action::StopSignal,
@@ -241,6 +242,8 @@ impl Owner {
     /// from a crash. It does not wait while Docker is down, or for longer than `ANSWER_WITHIN`.
     pub(super) fn await_missed_events(&self, step: &mut Step<'_>, since: Since) -> Poll {
         let are_heard = self.events.is_following() && self.events.unconfirmed.is_empty();
+        // The events do not matter while the agent itself starts or stops containers, or the PBX is to be down or
+        // frozen.
         let matter = self.handover.passive_since.is_some() && matches!(step.mandate.goal, Goal::Run | Goal::Leave);
         wait_until(are_heard || !matter || self.outage().is_some() || step.has_passed(since.at, ANSWER_WITHIN))
     }

@@ -1,5 +1,6 @@
 //! Keeps the parsed compose file current. To *resolve* the file is to run `docker compose config` and parse its output.
-//! That takes a run of the Compose program, so a start avoids it if it can.
+//! That takes a run of the Compose program, so a start avoids it if it can. The parent module explains `Poll` and
+//! `Since`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,8 +74,8 @@ impl Owner {
         Ok(project)
     }
 
-    /// Supervises the latest version of the file once the containers match it, as after an upgrade with the vendor's
-    /// script.
+    /// Supervises the latest version of the file once the containers match it, as after the PBX's upgrade script has
+    /// replaced both.
     ///
     /// They match if a renamed project has a running container, each added service has a container, and no removed
     /// service runs.

@@ -2,6 +2,9 @@
 //!
 //! `Kill`, `Release` and `Stop` hold the state of these jobs. Their `poll_` methods are called again at each step until
 //! they have a result. See the parent module.
+//!
+//! A container has *vanished* if its processes are gone and Docker has not noticed. A service's *level* is the length
+//! of the longest chain of dependencies below it, so a database usually has level 0 and stops last.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -195,6 +198,7 @@ impl Owner {
                     wait_until(!self.is_starting(step)).map(|()| StopPhase::Listing(self.fresh(step)))?
                 }
                 StopPhase::Listing(since) => {
+                    // If Docker is down, nothing can be stopped gracefully. The list stays empty, and the kill follows.
                     let containers = catch_failure(self.containers_urgently(step, *since))?
                         .ok()
                         .filter(|_| self.outage().is_none());

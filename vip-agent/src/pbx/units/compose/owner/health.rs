@@ -1,7 +1,8 @@
 //! Runs the containers' health checks where Docker's own verdict is late or too strict.
 //!
 //! Docker first runs a check after its `interval`, which would add that time to every failover. It also calls a
-//! container unhealthy whose check is merely slow, or could not run during a hold.
+//! container unhealthy whose check is merely slow, or could not run during a hold. In a *hold*, the PBX is frozen. The
+//! parent module explains `Poll` and `Since`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Finds images, and applies the rules of `pins` to the containers on the active node.
 //!
-//! A *pin* is the recorded image of a service, which belongs to the data. A *converter* is a container that is no
-//! service and has another version of such an image, so it may upgrade the data. An *arrival* is a container that was
-//! created or started, and whose image has yet to be compared with the record. The parent module explains `Poll` and
-//! `Since`.
+//! A *pin* is the recorded image of a service, which belongs to the data. The *record* holds a unit's pins, and the
+//! nodes share it through the register. A *converter* is a container that is no service and has another version of such
+//! an image, so it may upgrade the data. An *arrival* is a container that was created or started, and whose image has
+//! yet to be compared with the record. The parent module explains `Poll` and `Since`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -156,11 +156,13 @@ impl Owner {
             self.images.due = None;
         }
         loop {
+            // Arrivals make a comparison due, with a list that is new enough to show the latest of them.
             let arrival = self.images.arrivals.values().max().filter(|_| !self.images.has_failed);
             self.images.due = self.images.due.or(arrival.map(|list| Since {
                 list: *list,
                 ..self.fresh(step)
             }));
+            // Return if no comparison is due, or while it is pending. After one, further arrivals may be waiting.
             let Some(Ok(outcome)) = self
                 .images
                 .due
@@ -178,6 +180,7 @@ impl Owner {
             self.image_by_id(step, &container.image_id, since),
             self.details(step, &container.id, since),
         );
+        // The image's name never changes for a container, so an earlier inspection will do.
         let name = self
             .last_details(step, &container.id)
             .map_or(details, Ok)?
@@ -198,6 +201,7 @@ impl Owner {
         );
         // A refusal must not wait for the other containers, or fail with one that has just been removed.
         let refused = poll_all(arrivals.iter().map(|container| self.refuse(step, container, since)))?;
+        // Examine the arrivals that were not refused, and all other containers that run.
         let others = containers
             .iter()
             .filter(|container| container.state.runs() && !arrivals.contains(container));

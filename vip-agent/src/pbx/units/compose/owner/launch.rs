@@ -2,8 +2,9 @@
 //!
 //! `docker compose up` is not used for this. It gives up at the first service that fails, critical or not.
 //!
-//! A *launch* is the start or restart of one service. Each step advances it through its phases as far as it can. The
-//! parent module explains `Poll` and `Since`.
+//! A *launch* is the start or restart of one service. Each step advances it through its `Phase`s as far as it can. Its
+//! `Stage` is the summary that checks and dependent services see. Calls need the *critical* services, so those start
+//! first. The parent module explains `Poll` and `Since`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,6 +34,7 @@ pub(crate) enum Mode {
     Start,
     /// The existing container is killed and started again.
     Restart,
+    /// Like `Restart`, but the container first gets its stop signal and its grace period.
     GracefulRestart,
 }
 
@@ -244,6 +246,8 @@ impl Owner {
             }
             Phase::GivingHeadStart(since) => {
                 wait_until(step.has_passed(*since, CRITICAL_HEAD_START))?;
+                // The first service that gets here begins to create all non-critical containers. The job is put back
+                // while it is pending, and its failure is ignored.
                 if let Some(mut creation) = self.launches.non_critical.take() {
                     let _ = catch_failure(self.poll_creation(step, &mut creation))
                         .inspect_err(|_| self.launches.non_critical = Some(creation))?;

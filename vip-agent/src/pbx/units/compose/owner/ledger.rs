@@ -1,4 +1,5 @@
-//! Tracks the calls that are under way, and keeps the last answer to each.
+//! The *ledger* tracks the calls that are under way, and keeps the last answer to each. A *call* is a request to
+//! Docker, the Compose program or the kernel. A *job* is a command of the owner that has no reply yet.
 //!
 //! Calls are numbered in the order in which they are made. A job that asks for a call gives the lowest number that it
 //! accepts, which usually comes from the moment at which the job began (`Since`). An older answer is ignored, and the

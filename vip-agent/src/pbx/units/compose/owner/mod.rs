@@ -1,6 +1,7 @@
 //! The *owner* of a Compose project makes all decisions about it. It is a state machine without I/O: each step takes a
-//! command, an event or an answer, and returns calls, replies and changed records. The core's *mandate*, which sums up
-//! this node's role and the operator's orders, comes with each step.
+//! command, an event or an answer, and returns calls, replies and changed records. The *core* (`vip_agent_core`)
+//! supervises all units, and its decisions arrive here as commands. Its *mandate*, which sums up this node's role and
+//! the operator's orders, comes with each step. A *record* is a value that the nodes share through the register.
 //!
 //! The owner keeps these rules:
 //!
@@ -18,6 +19,17 @@
 //! `Poll` asks the `ledger` for the calls that it needs. While an answer is missing, `?` returns `Unready::Pending`,
 //! and a later step runs the method again from its beginning. The ledger keeps the answers, so no call is made twice. A
 //! `Since` tells the ledger how new an answer must be.
+//!
+//! Calls are numbered in the order in which they are made, and these numbers serve as a clock. `Ledger::next` is the
+//! present, and a `min_number` is the lowest number of a call whose answer is new enough. For example, a container
+//! starts while `Ledger::next` is 12. A list of containers from call 11 may lack it, even if that answer arrives later.
+//! A list from call 12 or higher was requested after the start.
+//!
+//! # Upgrades
+//!
+//! The *vendor* is the maker of the PBX. Its upgrade script runs Docker and Compose itself, past the agent. The script
+//! may run a *converter*: a container that is none of the project's services, and that converts the data for a new
+//! image. The recorded image that belongs to the data is a service's *pin*. `pins` has the rules.
 
 mod check;
 mod create;
@@ -77,7 +89,7 @@ impl Settings {
     }
 }
 
-/// What the next agent inherits.
+/// What the next agent on this node inherits. It is unrelated to `Role::Handover`, which is a switchover.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Handover {
     /// The project's containers in Docker's last list, if it has ever answered since the machine booted.
@@ -102,11 +114,17 @@ pub(super) enum Command {
     Restart(u16, Mode),
     /// Ends all starts, so that a hold can freeze every container.
     Settle,
+    /// Asks whether any container of the project runs.
     Runs,
+    /// Asks for the state of the unit and of each service.
     Check,
+    /// Asks which services somebody else has stopped or is restarting.
     Interventions,
+    /// Asks whether a stop would interrupt the vendor's upgrade script.
     IsScriptAtWork,
+    /// Asks for the project's containers.
     List,
+    /// Runs the periodic check of the compose file and the images.
     Survey,
 }
 
@@ -200,7 +218,8 @@ impl From<String> for Unready {
     }
 }
 
-/// Is pending until the condition holds.
+/// Returns `Unready::Pending` unless the condition holds. It does not block: `wait_until(..)?` ends this poll, and a
+/// later step tests the condition again.
 fn wait_until(holds: bool) -> Poll {
     if holds { Ok(()) } else { Err(Unready::Pending) }
 }
@@ -235,17 +254,24 @@ enum Job {
 
 #[derive(Default)]
 pub(super) struct Owner {
+    /// The calls that are under way, and the last answer to each.
     ledger: Ledger,
     handover: Handover,
     /// The jobs, by the number of their command.
     jobs: BTreeMap<u64, Job>,
+    /// What is known about the containers, and whether Docker is down.
     view: view::View,
+    /// The compose file as it was last read.
     file: files::Resolved,
+    /// The stream of Docker's events, and the stops and starts by others that it has shown.
     events: events::Listener,
+    /// The starts and restarts of single services.
     launches: launch::Launches,
     /// The agent's own health checks, by container id.
     health: BTreeMap<String, health::OwnCheck>,
+    /// The comparison of the containers' images with those that belong to the data.
     images: images::ImageTracker,
+    /// Whether this node, as a standby, could create the containers.
     standby: standby::Readiness,
     /// Every service that has been seen. Its position is its id.
     service_ids: Vec<String>,

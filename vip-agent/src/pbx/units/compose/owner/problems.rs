@@ -1,4 +1,5 @@
-//! Reports what is wrong with a Compose unit's file or settings on this node.
+//! Reports what is wrong with a Compose unit's file or settings on this node. It is a part of the periodic `survey`.
+//! The parent module explains `Poll` and `Since`.
 
 use std::collections::BTreeSet;
 use std::path::Path;

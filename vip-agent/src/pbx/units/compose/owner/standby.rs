@@ -1,5 +1,7 @@
 //! Creates the containers in advance on a standby, so that a failover only has to start them. It also finds out whether
 //! the standby could create them. The parent module explains `Poll` and `Since`.
+//!
+//! Calls need the *critical* services. A service's *pin* is the recorded image that belongs to the data (see `pins`).
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -2,7 +2,8 @@
 //! reports the software that this node would start. It never starts or stops a container.
 //!
 //! A part for which Docker gives no answer is left to the next survey. `let _ = catch_failure(...)?` waits for such a
-//! part, and ignores its failure.
+//! part, and ignores its failure. The parent module explains `Poll` and `Since`. A service's *pin* is the recorded
+//! image that belongs to the data (see `pins`).
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! Keeps this node's images in step with the record, and reports the versions that an operator can accept for the data.
 //!
-//! The record names the image that belongs to the data for each service, which is called its *pin* (see `pins`). An
-//! operator changes it with `holdfast pbx accept`. The parent module explains `Poll` and `Since`.
+//! The record, which the nodes share, names the image that belongs to the data for each service. That image is called
+//! its *pin* (see `pins`). An operator changes it with `holdfast pbx accept`. A *copy* is an image that Holdfast has
+//! fetched from another node. The parent module explains `Poll` and `Since`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,6 +61,7 @@ impl Owner {
             let Ok(image) = catch_failure(self.find_image(step, &pin.name, Some(pin), since))? else {
                 continue;
             };
+            // `false` means that this node has the image, but not under its recorded name.
             if let Some((image, false)) = image.as_ref().filter(|_| !is_upgrading) {
                 let _ = catch_failure(self.move_tag(step, pin, &image.id, since))?;
             }
@@ -137,6 +139,7 @@ impl Owner {
         );
         // Holdfast marks each image that it has copied with a name in its own repository.
         let is_mark = |name: &String| repository(name) == COPY_REPOSITORY;
+        // A name may be removed if it is in the repository of one of this unit's pins, and the file does not use it.
         let is_spare = |name: &String| {
             pins.services
                 .values()
@@ -211,6 +214,7 @@ impl Owner {
             }
         };
         let mut changed = pins.clone();
+        // Accepting the other version either returns to the previous images, or completes an upgrade.
         let is_return = pins.previous.values().any(|content| *content == other.content);
         if !is_return {
             changed.outdate_replaced();
@@ -278,6 +282,7 @@ impl Owner {
                 format!("{file} as it is on this node"),
             ),
         };
+        // The file was either edited after the last change of the images, or has missed that change.
         let is_edit = has_current_files && self.file.files.edited_unix_ms > pins.changed_unix_ms;
         let holder = Some(pins.files.node.as_str())
             .filter(|node| !node.is_empty() && *node != step.mandate.node)

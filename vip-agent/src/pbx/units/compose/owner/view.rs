@@ -6,7 +6,8 @@
 //! not wait.
 //!
 //! The *number* of a list or an inspection is that of the call that has fetched it, so a higher number is newer (see
-//! `ledger`).
+//! `ledger`). An *inspection* fetches the details of one container, as `docker inspect` does. The parent module
+//! explains `Poll` and `Since`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -55,6 +56,7 @@ pub(super) struct View {
 }
 
 impl View {
+    /// Returns the number of the call that has fetched the last list, or zero before the first list.
     pub(super) fn list_number(&self) -> u64 {
         self.listed.map_or(0, |(number, _)| number)
     }
@@ -173,6 +175,7 @@ impl Owner {
         let listed = self
             .ledger
             .ask::<Arc<[Container]>>(step, Request::List, since.list.max(self.view.created));
+        // Only a pending list is an `Err` here. `update_view` has stored the list itself, or its failure as the outage.
         if catch_failure(listed).is_err() {
             wait_until(self.view.outage.is_some() && step.has_passed(since.at, LIST_WHILE_DOWN_WITHIN))?;
         }
@@ -294,7 +297,8 @@ impl Owner {
         containers.retain(|container| projects.contains(&container.project));
         // Compose 1 labels a container with the paths as they were typed.
         let is_own_file = |file: &String| Path::new(file).file_name() == config.file.file_name();
-        // A container of another file or another project name belongs to the unit, but counts as none of its services.
+        // A container of another compose file or another project name belongs to the unit, but counts as none of its
+        // services. An upgrade script may run such a container to convert the data.
         for container in &mut containers {
             let is_from_file = container.files.is_empty() || container.files.iter().any(is_own_file);
             container
