@@ -424,14 +424,14 @@ impl Core {
         // The `acquire` and `release` commands follow the same `want` as the VIPs, and the gate follows the lease. The
         // evidence decides whether `acquire` must be repeated, because the network may have moved the VIP elsewhere.
         // `reacquire` has the rules.
-        let is_held = self.vip_held();
+        let has_vip = self.vip_held();
         self.commands.reacquire.evidence = reacquire::Evidence {
             has_quorum: self.facts.as_ref().is_some_and(|facts| !facts.is_alone),
             probes_fail: self.reach.fails_from_outside(),
             is_source_lifted: self.address.as_ref().is_some_and(Address::is_source_lifted),
         };
         self.commands
-            .duties(now.boot, want, is_held, &mut self.raised_faults, &mut duties);
+            .duties(now.boot, want, has_vip, &mut self.raised_faults, &mut duties);
         self.update_gate(now.boot, standing);
 
         // Decide about the PBX. The limits are set first, because they restrict what the goal may do to each unit.
@@ -599,7 +599,7 @@ impl Core {
         let vips = claims.and_then(|(claims, facts)| claims.changed_record(facts));
         self.pbx
             .changed_records()
-            .chain(self.changed_record())
+            .chain(self.changed_agent_record())
             .chain(vips)
             .collect()
     }
@@ -698,7 +698,7 @@ impl Core {
     /// Applies a message of the daemon. `self.facts` holds the previous message until the end, for comparison.
     fn hear_facts(&mut self, now: Now, facts: Facts) {
         // The agent record comes first. It tells a new agent which orders its predecessor has already carried out.
-        self.hear_record(&facts);
+        self.hear_agent_record(&facts);
         self.role_history.hear(now, self.facts.as_ref(), &facts);
 
         // Tell the PBX about the circumstances that bear on its failures. A unit that has failed just before the file

@@ -35,7 +35,7 @@ pub(crate) struct Neighbours {
     /// The index of the interface.
     index: u32,
     /// The MAC address of the interface.
-    own_mac: Mac,
+    interface_mac: Mac,
     socket: Socket,
 }
 
@@ -43,30 +43,31 @@ impl Neighbours {
     /// Starts to listen on the interface.
     pub(crate) fn open(address: IpAddr, attachment: &Attachment) -> Result<Self> {
         let interface = &attachment.interface;
-        let own_mac = interface.mac.ok_or_else(|| Error::NotEthernet {
+        let interface_mac = interface.mac.ok_or_else(|| Error::NotEthernet {
             name: interface.name.clone(),
         })?;
         let socket = frames::listener(interface.index, address).map_err(|source| Error::Ask { address, source })?;
         Ok(Self {
             address,
             index: interface.index,
-            own_mac,
+            interface_mac,
             socket,
         })
     }
 
     /// Returns true if the socket was opened for this interface and its present MAC address.
     pub(crate) fn is_on(&self, attachment: &Attachment) -> bool {
-        (self.index, Some(self.own_mac)) == (attachment.interface.index, attachment.interface.mac)
+        (self.index, Some(self.interface_mac)) == (attachment.interface.index, attachment.interface.mac)
     }
 
-    /// Reads what has arrived, without waiting. Frames from `own_macs` do not count.
-    pub(crate) fn listen(&self, own_macs: &[Mac]) -> Heard {
+    /// Reads what has arrived, without waiting. `machine_macs` are the MAC addresses of all interfaces of this machine,
+    /// whose frames do not count.
+    pub(crate) fn listen(&self, machine_macs: &[Mac]) -> Heard {
         let mut heard = Heard::default();
         let mut buffer = [0; 128];
         for _ in 0..FRAMES_MAX {
             match (&self.socket).read(&mut buffer) {
-                Ok(length) => heard.add(self.address, &buffer[..length], self.own_mac, own_macs),
+                Ok(length) => heard.add(self.address, &buffer[..length], self.interface_mac, machine_macs),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 // The socket reports once that its interface went down, and works again when it is up.
                 Err(_) => {}
@@ -84,9 +85,9 @@ impl Neighbours {
     pub(crate) fn ask_from(&self, source: Option<IpAddr>) -> Result<()> {
         let frame = match (source, self.address) {
             (Some(IpAddr::V4(from)), IpAddr::V4(to)) => {
-                frames::arp(BROADCAST, 1, (self.own_mac, from.octets()), ([0; 6], to.octets()))
+                frames::arp(BROADCAST, 1, (self.interface_mac, from.octets()), ([0; 6], to.octets()))
             }
-            _ => probe(self.address, self.own_mac),
+            _ => probe(self.address, self.interface_mac),
         };
         let send = || -> io::Result<usize> { self.socket.send_to(&frame, &frames::through(self.index)?) };
         send().map(drop).map_err(|source| Error::Ask {
@@ -97,8 +98,8 @@ impl Neighbours {
 }
 
 impl Heard {
-    fn add(&mut self, address: IpAddr, frame: &[u8], own_mac: Mac, own_macs: &[Mac]) {
-        let is_own = |at: usize| own_macs.iter().any(|mac| frame.get(at..at + 6) == Some(mac));
+    fn add(&mut self, address: IpAddr, frame: &[u8], interface_mac: Mac, machine_macs: &[Mac]) {
+        let is_own = |at: usize| machine_macs.iter().any(|mac| frame.get(at..at + 6) == Some(mac));
         // A switch that suppresses ARP answers from its own MAC address, but names this node inside the packet.
         let named_at = if address.is_ipv4() { 22 } else { 80 };
         // The Ethernet source is at offset 6.
@@ -107,7 +108,7 @@ impl Heard {
         }
         if let Some(mac) = claimant(address, frame) {
             self.claimant = Some(mac);
-            self.answer |= frame[..6] == own_mac;
+            self.answer |= frame[..6] == interface_mac;
         }
         self.probe |= is_probe(address, frame);
     }
@@ -118,22 +119,22 @@ pub(crate) fn mac_text(mac: Mac) -> String {
 }
 
 /// Returns the frame of a probe. It never has the VIP as its sender, so no host caches anything about the VIP from it.
-fn probe(address: IpAddr, own_mac: Mac) -> Vec<u8> {
+fn probe(address: IpAddr, interface_mac: Mac) -> Vec<u8> {
     match address {
-        IpAddr::V4(address) => frames::arp(BROADCAST, 1, (own_mac, [0; 4]), ([0; 6], address.octets())),
+        IpAddr::V4(address) => frames::arp(BROADCAST, 1, (interface_mac, [0; 4]), ([0; 6], address.octets())),
         IpAddr::V6(address) => {
             let (group, group_mac) = frames::solicited_node(address);
             let mut message = vec![SOLICITATION, 0, 0, 0, 0, 0, 0, 0]; // type, code, checksum
             message.extend(address.octets());
             message.extend([1, 1]); // option: source link-layer address, one unit of 8 bytes
-            message.extend(own_mac);
+            message.extend(interface_mac);
             message.extend(PROBE_MARK);
             // From the unspecified address, the answer would go to all hosts and overwrite their caches.
             // So the probe comes from the link-local address that the MAC address yields (modified EUI-64, RFC 4291):
             // its universal/local bit is inverted, and ff:fe is inserted in the middle.
-            let [a, b, c, d, e, f] = own_mac;
+            let [a, b, c, d, e, f] = interface_mac;
             let link_local = Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
-            frames::icmpv6((own_mac, group_mac), link_local, group, message)
+            frames::icmpv6((interface_mac, group_mac), link_local, group, message)
         }
     }
 }

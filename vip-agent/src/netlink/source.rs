@@ -123,12 +123,12 @@ impl Netlink {
         }
         // Remove each existing copy that is not planned, or that has no effect. The kernel lists the best route first,
         // so a copy that is not a half has no effect if one of the node's own routes with its key came before it.
-        let mut passed = BTreeSet::new();
+        let mut own_keys_seen = BTreeSet::new();
         for route in &routes {
             if !is_ours(route) {
-                passed.insert(key(route));
+                own_keys_seen.insert(key(route));
             } else if self.owns(route) {
-                let is_effective = metric(route) == HALF_METRIC || !passed.contains(&key(route));
+                let is_effective = metric(route) == HALF_METRIC || !own_keys_seen.contains(&key(route));
                 let missing = missing.entry(key(route)).or_default();
                 match missing.iter().position(|copy| is_effective && is_same(route, copy)) {
                     Some(found) => drop(missing.swap_remove(found)),
@@ -236,15 +236,15 @@ impl Netlink {
             // * A copy that names its source is added by the chosen VIP.
             // * A copy without a source is added by the first VIP of the interface (`owns`), with the chosen VIP's
             //   scope. The chosen VIP contributes the addresses with the peers.
-            let is_source = chosen == self.vip;
-            let names_source = source(&copy).is_some();
-            if !names_source {
+            let is_this_vip_chosen = chosen == self.vip;
+            let copy_names_source = source(&copy).is_some();
+            if !copy_names_source {
                 copy.header.scope = self.scope(chosen).into();
             }
-            if is_source && !names_source {
+            if is_this_vip_chosen && !copy_names_source {
                 peers.extend(next_hops.into_iter().filter(|hop| *hop != self.vip));
             }
-            if self.owns(&copy) && (is_source || !names_source) {
+            if self.owns(&copy) && (is_this_vip_chosen || !copy_names_source) {
                 copies.extend(self.outranking(copy, suppressed));
             }
         }

@@ -49,7 +49,7 @@ impl Binds {
     }
 
     /// Uses the binds of these units from here on.
-    pub(super) fn follow(&self, units: &[Unit]) {
+    pub(super) fn set_units(&self, units: &[Unit]) {
         *lock(&self.units) = units.to_vec();
         lock(&self.absent).clear();
     }

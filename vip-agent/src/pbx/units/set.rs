@@ -62,7 +62,7 @@ impl UnitBuilder {
     pub(crate) fn new(config: &Config, cluster: Arc<ClusterView>) -> Self {
         let context = UnitContext::for_socket(&config.socket);
         let binds = Arc::new(Binds::new(&config.mount.path, &context.run, cluster.clone()));
-        binds.follow(config.own_units());
+        binds.set_units(config.own_units());
         let mut builder = Self {
             context: UnitContext {
                 cluster: cluster.clone(),
@@ -105,7 +105,7 @@ impl UnitBuilder {
         } else {
             Vec::new()
         };
-        self.current.binds.follow(&units);
+        self.current.binds.set_units(&units);
         let is_removed = |member: &&Member| units.iter().all(|unit| unit.name != member.config.name);
         for member in old.iter().filter(is_removed) {
             info!(unit = member.config.name, "reload: the unit is removed");

@@ -91,9 +91,9 @@ impl Owner {
         let awaits_record = !self.images.arrivals.is_empty();
         // If Docker is slow, `containers_urgently` has used an earlier list, which lacks what Compose has created
         // since. An `Err` here means that the current list is still pending, or that it cannot be had.
-        let is_list_late = self.containers(step, since).is_err();
+        let lacks_current_list = self.containers(step, since).is_err();
         let is_recent = |arrived_at: BootMs| step.now.boot.since(arrived_at) < step.settings.unit.start_timeout;
-        Ok((awaits_start || awaits_record || is_list_late) && self.images.last_arrival.is_some_and(is_recent))
+        Ok((awaits_start || awaits_record || lacks_current_list) && self.images.last_arrival.is_some_and(is_recent))
     }
 
     /// Returns the state of the unit and of each service.
@@ -113,13 +113,13 @@ impl Owner {
         // A service that was started after the list was requested must not be judged by that list. It counts as still
         // waiting for its start. While Docker is down, no newer list will come, so this exception does not apply.
         let mut stages = self.launches.stages.clone();
-        let unseen = self
+        let started_after_list = self
             .launches
             .shown_from
             .iter()
             .filter(|(_, min_number)| **min_number > self.view.list_number());
         stages.extend(
-            unseen
+            started_after_list
                 .filter(|_| self.outage().is_none())
                 .map(|(name, _)| (name.clone(), Stage::Waiting)),
         );

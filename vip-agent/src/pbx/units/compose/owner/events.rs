@@ -48,7 +48,7 @@ impl Listener {
 }
 
 /// Translates one of Docker's events for `conversion`, which judges whether an upgrade of the data has succeeded.
-fn work_event(action: &str, attributes: &HashMap<String, String>) -> Option<conversion::Event> {
+fn conversion_event(action: &str, attributes: &HashMap<String, String>) -> Option<conversion::Event> {
     use conversion::Event::*;
     let is_success = attributes.get("exitCode").is_some_and(|code| code == "0");
     Some(match action.split(':').next()? {
@@ -184,7 +184,7 @@ impl Owner {
         step: &Step<'_>,
         Event { action, id, attributes }: Event,
     ) -> Option<(Container, Action, bool)> {
-        if let Some(event) = work_event(&action, &attributes) {
+        if let Some(event) = conversion_event(&action, &attributes) {
             self.images.conversion.apply_event(&id, event);
         }
         if action == "exec_die" {
@@ -241,11 +241,14 @@ impl Owner {
     /// Waits until the missed events have been replayed and the stops confirmed, because only they distinguish a stop
     /// from a crash. It does not wait while Docker is down, or for longer than `ANSWER_WITHIN`.
     pub(super) fn await_missed_events(&self, step: &mut Step<'_>, since: Since) -> Poll {
-        let are_heard = self.events.is_following() && self.events.unconfirmed.is_empty();
+        let have_arrived = self.events.is_following() && self.events.unconfirmed.is_empty();
         // The events do not matter while the agent itself starts or stops containers, or the PBX is to be down or
         // frozen.
-        let matter = self.handover.passive_since.is_some() && matches!(step.mandate.goal, Goal::Run | Goal::Leave);
-        wait_until(are_heard || !matter || self.outage().is_some() || step.has_passed(since.at, ANSWER_WITHIN))
+        let events_matter =
+            self.handover.passive_since.is_some() && matches!(step.mandate.goal, Goal::Run | Goal::Leave);
+        wait_until(
+            have_arrived || !events_matter || self.outage().is_some() || step.has_passed(since.at, ANSWER_WITHIN),
+        )
     }
 
     /// Returns the stop or start that somebody else has requested for each service.
