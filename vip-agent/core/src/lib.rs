@@ -690,8 +690,10 @@ impl Core {
                 intervention,
             } => self.pbx.hear_intervention(now, unit, service.as_deref(), intervention),
             Event::StartSkipped { unit } => self.hear_skipped_start(now, unit),
-            Event::Shutdown => self.hear_exit(now.boot, false),
-            Event::Restart => self.hear_exit(now.boot, true),
+            Event::Shutdown | Event::Restart => {
+                let is_restart = matches!(event, Event::Restart);
+                self.hear_exit(now.boot, is_restart);
+            }
         }
     }
 

@@ -17,6 +17,22 @@ use crate::netlink::Attachment;
 const FRAMES_MAX: usize = 256;
 /// A nonce option (RFC 3971) that distinguishes the nodes' solicitations from those of phones and routers.
 const PROBE_MARK: &[u8; 8] = b"\x0e\x01holdfa";
+const ARP_REQUEST: u16 = 1;
+
+// The offsets of the fields in a frame. The Ethernet header begins with the destination's MAC address.
+const SOURCE_MAC_AT: usize = 6;
+const ETHER_TYPE_AT: usize = 12;
+const ARP_SENDER_MAC_AT: usize = 22;
+const ARP_SENDER_ADDRESS_AT: usize = 28;
+const ARP_TARGET_ADDRESS_AT: usize = 38;
+const IPV6_NEXT_HEADER_AT: usize = 20;
+const IPV6_SOURCE_AT: usize = 22;
+const ICMPV6_TYPE_AT: usize = 54;
+const ICMPV6_TARGET_AT: usize = 62;
+/// The MAC address in the first option of a solicitation or an advertisement.
+const ICMPV6_OPTION_MAC_AT: usize = 80;
+/// The second option, where a node's probe has `PROBE_MARK`.
+const PROBE_MARK_AT: usize = 86;
 
 /// A summary of the frames that one call of `Neighbours::listen` has read.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -84,9 +100,12 @@ impl Neighbours {
     /// router may take a probe for its own address as a conflict.
     pub(crate) fn ask_from(&self, source: Option<IpAddr>) -> Result<()> {
         let frame = match (source, self.address) {
-            (Some(IpAddr::V4(from)), IpAddr::V4(to)) => {
-                frames::arp(BROADCAST, 1, (self.interface_mac, from.octets()), ([0; 6], to.octets()))
-            }
+            (Some(IpAddr::V4(from)), IpAddr::V4(to)) => frames::arp(
+                BROADCAST,
+                ARP_REQUEST,
+                (self.interface_mac, from.octets()),
+                ([0; 6], to.octets()),
+            ),
             _ => probe(self.address, self.interface_mac),
         };
         let send = || -> io::Result<usize> { self.socket.send_to(&frame, &frames::through(self.index)?) };
@@ -101,9 +120,12 @@ impl Heard {
     fn add(&mut self, address: IpAddr, frame: &[u8], interface_mac: Mac, machine_macs: &[Mac]) {
         let is_own = |at: usize| machine_macs.iter().any(|mac| frame.get(at..at + 6) == Some(mac));
         // A switch that suppresses ARP answers from its own MAC address, but names this node inside the packet.
-        let named_at = if address.is_ipv4() { 22 } else { 80 };
-        // The Ethernet source is at offset 6.
-        if is_own(6) || is_own(named_at) {
+        let named_at = if address.is_ipv4() {
+            ARP_SENDER_MAC_AT
+        } else {
+            ICMPV6_OPTION_MAC_AT
+        };
+        if is_own(SOURCE_MAC_AT) || is_own(named_at) {
             return;
         }
         if let Some(mac) = claimant(address, frame) {
@@ -121,7 +143,12 @@ pub(crate) fn mac_text(mac: Mac) -> String {
 /// Returns the frame of a probe. It never has the VIP as its sender, so no host caches anything about the VIP from it.
 fn probe(address: IpAddr, interface_mac: Mac) -> Vec<u8> {
     match address {
-        IpAddr::V4(address) => frames::arp(BROADCAST, 1, (interface_mac, [0; 4]), ([0; 6], address.octets())),
+        IpAddr::V4(address) => frames::arp(
+            BROADCAST,
+            ARP_REQUEST,
+            (interface_mac, [0; 4]),
+            ([0; 6], address.octets()),
+        ),
         IpAddr::V6(address) => {
             let (group, group_mac) = frames::solicited_node(address);
             let mut message = vec![SOLICITATION, 0, 0, 0, 0, 0, 0, 0]; // type, code, checksum
@@ -143,25 +170,33 @@ fn probe(address: IpAddr, interface_mac: Mac) -> Vec<u8> {
 fn is_probe(address: IpAddr, frame: &[u8]) -> bool {
     let has = |at: usize, bytes: &[u8]| frame.get(at..at + bytes.len()) == Some(bytes);
     match address {
-        // The EtherType, an all-zero sender address, and the target address.
-        IpAddr::V4(address) => has(12, &ARP.to_be_bytes()) && has(28, &[0; 4]) && has(38, &address.octets()),
-        // The ICMPv6 type, the target address, and the last option.
-        IpAddr::V6(address) => has(54, &[SOLICITATION]) && has(62, &address.octets()) && has(86, PROBE_MARK),
+        // An ARP probe has an all-zero sender address.
+        IpAddr::V4(address) => {
+            has(ETHER_TYPE_AT, &ARP.to_be_bytes())
+                && has(ARP_SENDER_ADDRESS_AT, &[0; 4])
+                && has(ARP_TARGET_ADDRESS_AT, &address.octets())
+        }
+        IpAddr::V6(address) => {
+            has(ICMPV6_TYPE_AT, &[SOLICITATION])
+                && has(ICMPV6_TARGET_AT, &address.octets())
+                && has(PROBE_MARK_AT, PROBE_MARK)
+        }
     }
 }
 
 /// Returns the sender of the frame if the frame claims the address.
 pub(crate) fn claimant(address: IpAddr, frame: &[u8]) -> Option<Mac> {
-    let kind = u16::from_be_bytes(frame.get(12..14)?.try_into().ok()?);
-    let sender: Mac = frame.get(6..12)?.try_into().ok()?;
+    let field = |at: usize, length: usize| frame.get(at..at + length);
+    let kind = u16::from_be_bytes(field(ETHER_TYPE_AT, 2)?.try_into().ok()?);
+    let sender: Mac = field(SOURCE_MAC_AT, 6)?.try_into().ok()?;
     match address {
         // Answers, announcements and requests for other addresses all carry the sender's own address.
-        IpAddr::V4(address) => (kind == ARP && frame.get(28..32)? == address.octets()).then_some(sender),
+        IpAddr::V4(address) => (kind == ARP && field(ARP_SENDER_ADDRESS_AT, 4)? == address.octets()).then_some(sender),
         IpAddr::V6(address) => {
             // An advertisement claims its target address, and a solicitation its source address.
-            let claimed = match (kind, *frame.get(20)?, *frame.get(54)?) {
-                (IPV6, ICMPV6, ADVERTISEMENT) => frame.get(62..78)?,
-                (IPV6, ICMPV6, SOLICITATION) => frame.get(22..38)?,
+            let claimed = match (kind, *frame.get(IPV6_NEXT_HEADER_AT)?, *frame.get(ICMPV6_TYPE_AT)?) {
+                (IPV6, ICMPV6, ADVERTISEMENT) => field(ICMPV6_TARGET_AT, 16)?,
+                (IPV6, ICMPV6, SOLICITATION) => field(IPV6_SOURCE_AT, 16)?,
                 _ => return None,
             };
             (claimed == address.octets()).then_some(sender)

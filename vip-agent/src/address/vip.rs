@@ -120,7 +120,10 @@ impl VipDriver {
         }
         let result = match duty {
             // The kernel has just accepted the VIP, so listing the addresses would show nothing new.
-            Duty::ReadVip if was_confirmed => Ok(self.inspect(true).await),
+            Duty::ReadVip if was_confirmed => {
+                let present = true;
+                Ok(self.inspect(present).await)
+            }
             Duty::AddVip | Duty::RenewVip => self.put(duty).await,
             Duty::DropVip => match self.netlink.drop_address().await {
                 Ok(present) => Ok(self.inspect(present).await),

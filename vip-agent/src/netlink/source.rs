@@ -86,11 +86,13 @@ const HALF_METRIC: u32 = 2_000_000_000;
 /// strongSwan's routing table, whose routes get no copies. They name the source that its tunnels select. With another
 /// source, packets would leave unencrypted.
 const IPSEC_TABLE: u32 = 220;
+/// The realm of the first VIP. Each further VIP has the next number.
+const FIRST_REALM: u16 = 7400;
 
 /// Returns the *realm* of the VIP at this position in the configuration. A realm is a number on an IPv4 route that a
 /// firewall rule can match.
 pub(crate) fn realm(position: usize) -> u16 {
-    7400 + position as u16
+    FIRST_REALM + position as u16
 }
 
 /// One of this node's VIPs.

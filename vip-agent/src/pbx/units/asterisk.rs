@@ -106,13 +106,15 @@ impl AsteriskWatch {
             return;
         };
         if std::mem::take(&mut watch.has_restarted) {
-            ends.record(false, "Asterisk is restarting itself".to_owned());
+            let is_crash = false;
+            ends.record(is_crash, "Asterisk is restarting itself".to_owned());
         }
         if std::mem::take(&mut watch.has_crashed) {
             // The script discards Asterisk's output.
             let why =
                 "Asterisk has ended by a signal or with an error under safe_asterisk; see its log in /var/log/asterisk";
-            ends.record(true, why.to_owned());
+            let is_crash = true;
+            ends.record(is_crash, why.to_owned());
         }
     }
 }

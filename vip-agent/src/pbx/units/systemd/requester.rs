@@ -58,6 +58,7 @@ impl Systemd {
         let Ok(reading) = self.read().await else {
             return Some(Requester::Automatic);
         };
+        // Without a job in systemd's queue, no start is waiting.
         if OWN_JOBS.lock().await.contains(&reading.job?) {
             return Some(Requester::Agent);
         }

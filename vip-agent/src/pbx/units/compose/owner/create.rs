@@ -85,7 +85,8 @@ impl Owner {
                 self.remove_outdated_volumes(step, project, since)?;
             }
             self.free_names(step, project, &group, since)?;
-            creation.running = Some(self.up(step, project, &group, false, since)?);
+            let starts = false;
+            creation.running = Some(self.up(step, project, &group, starts, since)?);
             creation.since = self.fresh(step);
             creation.names.retain(|name| !group.contains(&name.as_str()));
         }

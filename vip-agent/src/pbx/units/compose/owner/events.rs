@@ -75,6 +75,7 @@ impl Owner {
                 continue;
             };
             let (requests, now) = (&mut self.events.requests, step.now.boot);
+            let is_engine_alive = true;
             if requests.apply_event(
                 &service,
                 &id,
@@ -84,7 +85,7 @@ impl Owner {
                     Action::EngineEnds
                 },
                 now,
-            ) && let Some(stop @ Intervention::Stop(_)) = requests.report(&service, true, now)
+            ) && let Some(stop @ Intervention::Stop(_)) = requests.report(&service, is_engine_alive, now)
             {
                 step.effects.push(Effect::Intervened(service, stop));
             }

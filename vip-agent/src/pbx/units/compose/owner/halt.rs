@@ -249,10 +249,11 @@ impl Owner {
     /// Returns the containers that are not critical, and the others grouped by `Project::level`, the lowest level
     /// first.
     fn order_of_stop(&self, step: &Step<'_>, running: Vec<Container>) -> (Vec<Container>, Vec<Vec<Container>>) {
+        let critical = true;
         let Some(project) = self
             .supervised(step)
             .ok()
-            .filter(|project| !project.names(true).is_empty())
+            .filter(|project| !project.names(critical).is_empty())
         else {
             return (Vec::new(), vec![running]);
         };

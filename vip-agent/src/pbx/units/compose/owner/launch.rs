@@ -122,9 +122,10 @@ impl Owner {
     }
 
     pub(super) fn launch_all(&mut self, step: &Step<'_>, project: &Arc<Project>) {
+        let critical = false;
         self.launches.non_critical = Some(Creation::new(
             project,
-            project.names(false),
+            project.names(critical),
             Mode::Start,
             self.recent(step),
         ));
@@ -237,8 +238,9 @@ impl Owner {
                 }
             }
             Phase::AwaitingCritical(since) => {
+                let critical = true;
                 let are_started = project
-                    .names(true)
+                    .names(critical)
                     .iter()
                     .all(|other| self.launches.stages.get(*other) != Some(&Stage::Waiting));
                 wait_until(are_started || step.has_passed(*since, CRITICAL_FIRST_FOR))?;
@@ -295,7 +297,10 @@ impl Owner {
         let is_in_the_way = |call: &Call| matches!(call, Call::Docker(Request::Kill(id) | Request::Stop(id, _) | Request::Start(id)) if ids.contains(id));
         wait_until(!self.ledger.under_way.keys().any(is_in_the_way))?;
         let calls = match project.services[name].started_by_compose {
-            true => vec![self.up(step, project, &[name], true, since)?],
+            true => {
+                let starts = true;
+                vec![self.up(step, project, &[name], starts, since)?]
+            }
             false => ids.iter().map(|id| Request::Start(id.clone()).into()).collect(),
         };
         ids.iter().for_each(|id| self.events.requests.expect_start(name, id));
@@ -310,7 +315,9 @@ impl Owner {
             self.view.inspected.insert(id.clone(), self.ledger.next);
             self.health.remove(id);
             if project.condition_on(name) == Some(Condition::Healthy) {
-                self.health.insert(id.clone(), OwnCheck::new(self.fresh(step), false));
+                let is_unhealthy = false;
+                self.health
+                    .insert(id.clone(), OwnCheck::new(self.fresh(step), is_unhealthy));
             }
         }
         Phase::Watching(ids, self.fresh(step))

@@ -74,8 +74,9 @@ impl Owner {
                     self.handover.started = Some(project.clone());
                     self.handover.completed.clear();
                     self.select_again(step);
+                    let critical = true;
                     let names = project
-                        .names(true)
+                        .names(critical)
                         .into_iter()
                         .filter(|name| !is_kept_stopped(step, project, name));
                     Start::Creating(
