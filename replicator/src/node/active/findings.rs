@@ -159,6 +159,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let own = placement_node(self.config.id.0);
         let mut orders = self.agent.orders;
         orders.failback_after_ms = self.agent.failback_after_ms.or(orders.failback_after_ms);
+        // A move would abort a check and its repair, and a failback can wait.
+        if self.checks.is_comparing(now_ms) {
+            orders.failback_after_ms = None;
+        }
         orders.drain = self.agent.drained.then(|| orders.drain.unwrap_or(u64::MAX));
         Facts {
             nodes: placement::Node::ALL.map(|node| self.facts_about(node)),

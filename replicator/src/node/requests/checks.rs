@@ -18,6 +18,8 @@ use std::collections::BTreeMap;
 
 /// The top byte of a check's id names the node that asked.
 const ASKER_SHIFT: u32 = 56;
+/// A comparison has many parts, with short pauses between them. It counts as over this long after its last part.
+const COMPARISON_OVER_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckError {
@@ -35,9 +37,16 @@ pub(in crate::node) struct Checks {
     running: BTreeMap<u64, ReplyTo<(NodeId, Part)>>,
     /// The number of checks since the start.
     count: u64,
+    /// Until when a comparison of keys or data counts as under way.
+    comparing_until_ms: u64,
 }
 
 impl Checks {
+    /// Returns true while `holdfast check` or a repair compares the replicas. The periodic digests do not count.
+    pub(in crate::node) fn is_comparing(&self, now_ms: u64) -> bool {
+        now_ms < self.comparing_until_ms
+    }
+
     pub(in crate::node) fn are_running(&self) -> bool {
         !self.running.is_empty()
     }
@@ -137,6 +146,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let count_bits = self.checks.count & 0xf_ffff;
         let id = asker_bits | time_bits | count_bits;
         let is_data = matches!(part, CheckPart::Data { .. });
+        // A limit of 0 asks only for the digest, or marks the end of a resync.
+        let is_comparison = !matches!(part, CheckPart::Meta { limit: 0, .. });
+        if is_comparison && !results.is_gone() {
+            self.checks.comparing_until_ms = self.now.boot_ms + COMPARISON_OVER_MS;
+        }
         let index = self.sequence_internal(vec![Effect::Check { id, part }]);
         let index = index.ok_or(CheckError::LogFull)?;
         // Many parts of the data are in flight at once, and a sync for each would delay reading the others.

@@ -6,6 +6,7 @@ use crate::clock::SECOND;
 use crate::timers::VIP_WAIT_MS;
 use crate::world::World;
 use holdfast_replicator::NodeId;
+use holdfast_replicator::integrity::check::Scope;
 use holdfast_replicator::node::Command;
 use holdfast_replicator::node::role::Role;
 
@@ -116,7 +117,15 @@ pub fn failback_waits_for_a_stable_node_and_an_idle_pbx(world: &mut World) {
     world.set_failback(None);
     world.run_for(8 * SECOND);
     assert_eq!(world.figures.roles, roles);
+
+    // The failback is due when a check has just begun.
+    let check = world.check(2, Scope::default()).expect("all replicas run");
+    world.run_for(SECOND / 100);
     world.set_failback(Some(5000));
+    world.run_for(8 * SECOND);
+    assert!(matches!(check.take(), Some(Ok(_))), "the check was aborted");
+    assert_eq!(world.figures.roles, roles);
+    world.run_for(2 * SECOND);
     assert_eq!(world.expect_successor(2), 1);
     world.make_active(2);
     world.run_for(8 * SECOND);
