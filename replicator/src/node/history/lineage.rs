@@ -602,7 +602,13 @@ impl State {
             let is_due = has_heard_both
                 || refusal.theirs.standing.stage() == Stage::Alone
                 || now_ms >= refusal.first_ms + SECOND_PEER_MS;
+            // A quorum of which one node has stood down cannot serve again, so the lone node does not wait for it. This
+            // happens if the lone node stops after only one of the two nodes has heard its verdict.
+            let is_of_quorum = |refusal: &Refusal| refusal.theirs.standing.stage() == Stage::Quorum;
+            let has_stood_down = |other: &Refusal| is_of_quorum(other) && other.theirs.standing.obsolete;
+            let has_lost_quorum = is_of_quorum(refusal) && side.clone().any(|(_, other)| has_stood_down(other));
             match side.clone().map(|(verdict, _)| *verdict).max() {
+                Some(Verdict::Open | Verdict::Defer) if has_lost_quorum => {}
                 Some(Verdict::Supersede) if is_due => drop(self.defeated.insert(refusal.theirs.history, None)),
                 Some(Verdict::SupersedeIfBoth) if side.clone().count() > 1 => {
                     self.defeated.insert(refusal.theirs.history, None);

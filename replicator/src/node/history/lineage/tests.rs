@@ -159,6 +159,24 @@ fn old_node(since_term: u64, obsolete: bool) -> Introduction {
 }
 
 #[test]
+fn a_lone_node_waits_for_a_quorum_only_while_none_of_its_nodes_has_stood_down() {
+    for has_stood_down in [false, true] {
+        let mut lone = Lineage::new(6, vec![5]);
+        (lone.origin.replaced.history, lone.origin.replaced.last_term) = (5, Term(4));
+        let without_leader = |obsolete| {
+            let mut node = old_node(4, obsolete);
+            node.standing.quorum_serves = false;
+            node
+        };
+        lone.meet(2, "n2", &without_leader(false), 0);
+        lone.meet(3, "n3", &without_leader(has_stood_down), 0);
+        tick(&lone, Stage::Alone, SECOND_PEER_MS);
+        assert_eq!(lone.has_rival(SECOND_PEER_MS), !has_stood_down);
+        assert_eq!((lone.outlived(), lone.introduction().succeeds), (None, vec![]));
+    }
+}
+
+#[test]
 fn a_verdict_on_a_copy_does_not_depose_the_quorum_that_the_node_meets_later() {
     for has_answered in [true, false] {
         let mut lone = Lineage::new(6, vec![5]);
