@@ -207,6 +207,10 @@ fn runs(pid: Pid) -> bool {
         .is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
 }
 
+/// The kernel removes the routes that name the VIP together with the address. This one does not name it, so it stays
+/// until the agent removes it. It leads the same way as the default route.
+const LINK_LOCAL_ROUTE: &str = "169.254.0.0/16 via 10.99.0.254 dev v0 proto 74 metric 2000000000 \n";
+
 #[test]
 fn a_promotion_then_a_lease_that_is_not_renewed() {
     in_namespace(|| async {
@@ -249,7 +253,7 @@ fn a_promotion_then_a_lease_that_is_not_renewed() {
             gone - lease_until
         );
         assert_eq!(source_towards("192.0.2.1").await.to_string(), STATIC);
-        assert_eq!(own_routes().await, before);
+        assert_eq!(own_routes().await.replace(LINK_LOCAL_ROUTE, ""), before);
         while boot_ms() < lease_until + 1400 {
             assert!(
                 stage.unit("first").is_some() && stage.unit("second").is_some(),
@@ -263,6 +267,7 @@ fn a_promotion_then_a_lease_that_is_not_renewed() {
         }
         let report = stage.until("released", 1000, |report| report.released_term == 7).await;
         assert!(!report.vip_held);
+        assert_eq!(own_routes().await, before);
         assert_eq!(stage.story(), "start-first start-second ", "nobody was asked politely");
     });
 }
@@ -321,10 +326,7 @@ fn an_agent_that_hangs_loses_the_address_to_the_kernel() {
             "the address outlived a hung agent by {} ms",
             gone - hung
         );
-        // The kernel removes the routes that name the VIP. The one for link-local addresses does not, and leads the same
-        // way as the default route.
-        let link_local = "169.254.0.0/16 via 10.99.0.254 dev v0 proto 74 metric 2000000000 \n";
-        assert_eq!(own_routes().await.replace(link_local, ""), before);
+        assert_eq!(own_routes().await.replace(LINK_LOCAL_ROUTE, ""), before);
         stage.daemon.say(Role::Standby, 8);
         kill_process(stage.agent_pid(), Signal::CONT).expect("continued");
         stage.until("released", 5000, |report| report.released_term == 7).await;
