@@ -58,7 +58,7 @@ pub struct Netlink {
     pub(crate) has_default_route: bool,
     /// Why some routes have no copy with the VIP as its source. `source.rs` explains these copies.
     pub(crate) table_error: Option<String>,
-    /// All VIPs of this node in the order of the configuration, or none if this is the only one.
+    /// All VIPs of this node in the order of the configuration. An empty list means that this is the only one.
     pub(crate) siblings: Vec<Sibling>,
 }
 

@@ -13,7 +13,7 @@ use crate::pbx::units::Environment;
 
 const TABLE: &str = "holdfast";
 const NFT_WITHIN: Duration = Duration::from_secs(5);
-/// After a failure, this many repairs are skipped.
+/// After a failure, the same rules are tried again only after this many calls of `repair`.
 const BACKOFF: u32 = 10;
 
 #[derive(Default)]

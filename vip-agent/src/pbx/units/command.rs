@@ -3,8 +3,8 @@
 //! * `start` either exits with 0 or stays in the foreground. It runs in a cgroup of its own (`cgroup`) and outlives
 //!   this agent.
 //! * `stop` asks the unit to stop. Without it, every process in the cgroup gets SIGTERM.
-//! * `status` exits with 0 while the unit runs, with 4 if it cannot tell, and with any other code if the unit does not
-//!   run. Without it, the unit runs while its cgroup has a process.
+//! * `status` exits with 0 while the unit runs, with 4, 126 or 127 if it cannot tell, and with any other code if the
+//!   unit does not run. Without it, the unit runs while its cgroup has a process.
 //! * `kill` reaches what is not in the cgroup, such as containers. It runs after the cgroup has been killed.
 //! * `revive` is run like `start`, while a part of the unit still runs.
 

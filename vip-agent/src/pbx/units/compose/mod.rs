@@ -156,7 +156,7 @@ impl Compose {
             && matches!(self.ask(Command::IsScriptAtWork).await, Ok(Reply::IsScriptAtWork(true)))
     }
 
-    /// Returns the ports of the host that the containers publish. The list is empty while Docker is down.
+    /// Returns the ports of the host that the containers publish. There are none while Docker cannot list containers.
     pub(crate) async fn published_ports(&self) -> Vec<Listener> {
         let containers = self.list().await.unwrap_or_default();
         containers
@@ -165,7 +165,7 @@ impl Compose {
             .collect()
     }
 
-    /// Like `cgroups`, for the containers of the critical services. It fails while Docker is down.
+    /// Like `cgroups`, for the containers of the critical services. It fails while Docker cannot list containers.
     async fn cgroups_of_critical_services(&self, config: &holdfast_config::Compose) -> Result<Option<Vec<PathBuf>>> {
         let mut ids = Vec::new();
         for container in self.list().await?.iter() {

@@ -1,9 +1,9 @@
 //! Keeps track of the project's containers. Docker's list is corrected with what their cgroups show, and the cgroups
-//! alone decide while Docker is down.
+//! alone decide while Docker cannot list the containers.
 //!
 //! Docker is *down* when a list fails or gets no answer within `ANSWER_WITHIN`, or when containerd does not answer.
-//! Until then it is only slow. Starts and checks wait for a slow Docker, so the core sees no fault. Stops and kills do
-//! not wait.
+//! Until then it is only slow. Starts and checks wait for a slow Docker, so the core sees no fault. Stops and kills
+//! wait only `URGENT_LIST_WITHIN` for a list.
 //!
 //! The *number* of a list or an inspection is that of the call that has fetched it, so a higher number is newer (see
 //! `ledger`). An *inspection* fetches the details of one container, as `docker inspect` does. The parent module
@@ -21,7 +21,7 @@ use crate::pbx::units::compose::container::{Container, State};
 
 /// A job that cannot wait for a slow Docker asks the kernel after this long.
 const URGENT_LIST_WITHIN: Duration = Duration::from_secs(3);
-/// A list is awaited only this long while Docker is down, so that a hung Docker delays no failover.
+/// A list is awaited only this long if the last one has failed, so that a hung Docker delays no failover.
 const LIST_WHILE_DOWN_WITHIN: Duration = Duration::from_millis(100);
 /// The list is read again after this long even without an event, because a hung Docker sends none.
 const LIST_KEPT_FOR: Duration = Duration::from_secs(2);
@@ -152,7 +152,7 @@ impl Owner {
         }
     }
 
-    /// Asks Docker, and fails at once while Docker is down.
+    /// Asks Docker, and fails at once if the last list has failed.
     pub(super) fn docker<T: FromAnswer>(&mut self, step: &mut Step<'_>, request: Request, since: Since) -> Poll<T> {
         match &self.view.outage {
             Some(failure) => Err(Unready::Failed(failure.clone())),
@@ -160,7 +160,7 @@ impl Owner {
         }
     }
 
-    /// Returns the containers, and fails if Docker is down.
+    /// Returns the containers, and fails if Docker cannot list them.
     pub(super) fn listed(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Arc<[Container]>> {
         let containers = self.containers(step, since)?;
         match &self.view.outage {
@@ -171,7 +171,7 @@ impl Owner {
 
     /// Returns the containers, and fails only if neither Docker nor the kernel can tell. It waits for a slow Docker.
     pub(super) fn containers(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Arc<[Container]>> {
-        // Ask for a list that is new enough. While Docker is down, the last list is used after a short wait.
+        // Ask for a list that is new enough. After a failed list, the last good one is used after a short wait.
         let listed = self
             .ledger
             .ask::<Arc<[Container]>>(step, Request::List, since.list.max(self.view.created));

@@ -53,7 +53,7 @@ pub(super) struct World {
     pub has_seen_fault: bool,
     /// Why an agent has first asked for a failover. The daemons' model does not act on that.
     pub failure: Option<String>,
-    /// The revision of the last `holdfast pbx start` and `holdfast clear`.
+    /// The revision of the last `holdfast pbx stop`, `holdfast pbx start` or `holdfast clear`.
     pub revision: u64,
     /// An operator has run `holdfast pbx stop`.
     is_pbx_stopped: bool,
