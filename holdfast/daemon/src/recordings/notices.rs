@@ -25,7 +25,7 @@ pub(super) struct Facts {
     waiting_files: u64,
     /// The settings whose edit would delete more recordings and waits for a confirmation.
     unconfirmed_keys: Option<String>,
-    /// Why uploads fail, with the wall time of the failure.
+    /// Why the last upload failed, with the wall time at which the failures began.
     upload_failure: Option<(String, u64)>,
     /// The number of copies that are missing from the archive, and the path of the first.
     missing: Option<(u64, Bytes)>,

@@ -42,7 +42,7 @@ impl Threads {
 
     /// Runs `work` until it returns. After a panic it pauses, and then starts `work` again on a new runtime.
     pub(super) fn keep_running(&self, part: &'static str, mut work: impl AsyncFnMut() + Send + 'static) {
-        // The daemon's panic hook aborts the process unless the thread's name has this prefix.
+        // The daemon's panic hook does not abort the process for a thread whose name has this prefix.
         let name = format!("hf-side-{part}");
         let (on_panic, restart_after) = (Arc::clone(&self.on_panic), self.restart_after);
         let mut alive = self.alive.subscribe();

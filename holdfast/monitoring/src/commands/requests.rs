@@ -43,7 +43,7 @@ pub(super) enum Effect {
     /// The command sends the request straight to each node, so each node records it.
     CommandOfAnyNode(Describe),
     ReadOnly,
-    /// Only daemons and vip-agent send the request, for their own work or as a step of a recorded command.
+    /// The request is not recorded, because it is the work of a daemon or vip-agent, or one step of a command or job.
     Internal,
 }
 
@@ -274,7 +274,7 @@ fn backup_record(bytes: &[u8]) -> Option<Described> {
             command: finished.command,
             error: Some(finished.error).filter(|error| !error.is_empty()),
         }),
-        // These need no event: the job's snapshot is recorded, and its failures are reported as problems.
+        // These need no event: the snapshot of a manual backup is recorded, and failures are reported as problems.
         Fact::Started(_) | Fact::CannotStart(_) | Fact::Failed(_) => None,
     }
 }
