@@ -11,7 +11,7 @@
 //! - [`register`]: the state that the nodes share outside the log;
 //! - [`runtime`]: the clock, the sockets and the threads that drive a node in the daemon.
 //!
-//! This crate knows nothing about FUSE or the virtual IP.
+//! This crate neither mounts the file system nor adds the virtual IP. It only decides when that is allowed.
 
 #[doc(hidden)]
 pub mod compat;

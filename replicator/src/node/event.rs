@@ -72,7 +72,7 @@ pub struct Handshake {
     pub joined: LogIndex,
     /// Identifies the peer's file system. It is zero if the peer has none yet.
     pub history: u64,
-    /// The histories that the peer's history has replaced in forced recoveries.
+    /// The histories whose nodes must stand down, according to the peer.
     pub succeeds: Vec<u64>,
     /// The newest entries whose changes the peer has. An older release does not report them.
     pub tip: Option<holdfast_proto::history::Span>,

@@ -165,8 +165,8 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// A node counts as busy for this long after a change. That is four times the age of the `View` in which the change
-    /// is noticed.
+    /// A node counts as busy for this long after a change. That is five times the interval at which a busy node
+    /// publishes the `View` in which the change is noticed.
     const BUSY_MS: u64 = 250;
     const REST_MAX: Duration = Duration::from_secs(1);
 

@@ -166,7 +166,7 @@ impl Handle {
         self.shared.health.read_failed(error);
     }
 
-    /// Returns true after a forced recovery, while the only surviving replica waits for its first new peer.
+    /// Returns true from a forced recovery until a second node has the data, whether or not this node serves alone.
     pub fn is_recovering(&self) -> bool {
         self.shared.is_recovering()
     }
@@ -184,7 +184,7 @@ impl Handle {
         &self.shared.store
     }
 
-    /// Returns the entries that were discarded from the end of this node's log because no quorum had them.
+    /// Returns the entries that were discarded from the end of this node's log, for a new leader's or for a resync.
     pub fn dropped(&self) -> Option<Dropped> {
         self.shared.drops.all()
     }
@@ -209,7 +209,7 @@ impl Handle {
         self.shared.before_crash.files()
     }
 
-    /// Returns the end of this node's log at its start.
+    /// Returns the end of this node's log at its start, or the index at which its last resync ended if that is higher.
     pub fn last_before(&self) -> LogIndex {
         self.shared.last_before
     }
@@ -223,7 +223,7 @@ impl Handle {
         &self.shared.gate
     }
 
-    /// Returns a watch on the node's latest view, which changes at every tick.
+    /// Returns a watch on the node's latest view. A new one is published periodically and at each urgent change.
     pub fn view(&self) -> Watch {
         self.view.clone()
     }
@@ -264,8 +264,8 @@ impl Handle {
         self.send(Command::Agent(facts));
     }
 
-    /// Gives the active role to the named standby, or to the most up-to-date one, and returns the new active node's
-    /// name.
+    /// Gives the active role to the named standby, or to the one that `holdfast_placement::place` prefers, and returns
+    /// the new active node's name.
     pub async fn switch_over(&self, to: Option<String>) -> Result<String, SwitchoverError> {
         let (done, outcome) = channel::one();
         self.send(Command::Switchover { to, done });

@@ -122,7 +122,7 @@ pub struct Sequencer<D: Disk = RealDisk, M: Meta = Rocks> {
     /// caller's thread can then reply after it has released the node's lock.
     pub(crate) defers_reply: bool,
     pub(crate) deferred_reply: Option<Answer>,
-    /// The number of changes acknowledged in this role. The first one marks the end of a failover.
+    /// The number of waiting requests that `progress` has answered in this role. The first marks the end of a failover.
     pub acknowledged: u64,
 }
 

@@ -11,7 +11,7 @@ use holdfast_storage::meta::Meta;
 use holdfast_storage::types::LogIndex;
 use std::sync::Arc;
 
-/// Changes other than those of the role, the leader and the lease are published at this interval.
+/// Changes that are not urgent (see `has_urgent_change`) are published at this interval.
 const PUBLISH_EVERY_MS: u64 = 50;
 /// An idle node publishes less often, because each view wakes several tasks and vip-agent.
 const IDLE_PUBLISH_EVERY_MS: u64 = 400;

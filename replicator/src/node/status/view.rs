@@ -173,7 +173,7 @@ pub struct PeerView {
     pub is_obsolete_survivor: bool,
     /// True if its last handshake showed a file system.
     pub has_data: bool,
-    /// The histories from which the peer's own descends through forced recoveries.
+    /// The histories whose nodes must stand down, according to the peer's last handshake.
     pub succeeds: Arc<[u64]>,
 }
 
