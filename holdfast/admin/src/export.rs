@@ -1,7 +1,8 @@
 //! `holdfast export`: writes the files in a stopped node's store as a plain directory tree, without a daemon or peers.
 //!
-//! The only change to the store is that log entries which are known to be committed are applied, as the daemon would do
-//! at its next start. Nothing is appended, trimmed or checkpointed, and the clean shutdown marker stays.
+//! The store changes only as it would at the daemon's next start. A torn end of the log is truncated, and the entries
+//! that are known to be committed are applied, which may publish a checkpoint. Nothing is appended to the log, and the
+//! clean shutdown marker stays unless the log was torn.
 //!
 //! If the store's resync is unfinished, the export has the state that it has kept from before the resync. Any other
 //! store that cannot be opened is exported as it is on the disk, with a warning that this is not a consistent state.

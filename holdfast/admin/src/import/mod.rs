@@ -88,7 +88,7 @@ impl Import<'_> {
     /// `others`.
     ///
     /// Even a complete final pass leaves the markers, so it can be repeated until `unmark_with_volumes` is called. It
-    /// adds the paths that this call needs to `volumes`.
+    /// adds the paths that `unmark_with_volumes` needs to `volumes`.
     pub(crate) fn run_among(
         &self,
         others: &[PathBuf],

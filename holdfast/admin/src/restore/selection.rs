@@ -86,7 +86,7 @@ impl Selection {
         *self == Self::default()
     }
 
-    /// Returns the options as the operator gave them, each with a space in front.
+    /// Returns the selection as command-line options, each with a space in front. The paths are relative to the mount.
     pub fn options(&self) -> String {
         let only = self.only.iter().map(|path| format!(" --only {}", escape::path(path)));
         let except = self

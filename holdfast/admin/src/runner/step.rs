@@ -240,7 +240,7 @@ pub(crate) struct Step {
     pub is_volatile: bool,
     /// How often the step is tried again after the point of no return, before the run ends and leaves it to the daemon.
     pub retries: usize,
-    /// How many seconds the runner waits for guards or evidence that make no progress.
+    /// How many seconds the runner waits for the guards, and for evidence that makes no progress.
     pub patience_s: u64,
     pub mark: Mark,
 }
@@ -266,7 +266,7 @@ impl Step {
         }
     }
 
-    /// Returns the step that confirms the success of every procedure.
+    /// Returns the step that confirms the success of a procedure with `Check::Serving`.
     pub(crate) fn check_service() -> Self {
         Self {
             evidence: Some(Check::Serving),
@@ -382,7 +382,7 @@ impl Procedure {
             .any(|step| step.effect == Effect::Starts && step.mark == Mark::Done)
     }
 
-    /// Returns the nodes that are being restarted, and those that have been taken out of the cluster.
+    /// Returns the nodes that are being restarted, or all nodes once this server has begun to leave the cluster.
     fn absent_nodes(&self) -> Vec<usize> {
         let actions = self
             .begun()

@@ -9,8 +9,8 @@
 //! 3. At the point of no return, orders drain the standbys and stop the PBX everywhere, so a standby that cannot be
 //!    reached afterwards serves nothing.
 //! 4. From then on, a systemd service stands in for the daemon, and completes the procedure if its process dies.
-//! 5. The PBX starts before the other servers are taken out, and before anything is enabled or disabled. If a step
-//!    fails before that start, the other servers are taken out at once.
+//! 5. The PBX starts before the other servers are taken out, and before anything is enabled or disabled. If an action
+//!    fails after the point of no return, the other servers are taken out at once.
 
 mod copy;
 mod job;
