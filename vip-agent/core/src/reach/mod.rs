@@ -91,7 +91,7 @@ pub enum Input {
 /// The part that this node has in the checks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Position {
-    /// The role is changing, or the VIP has a more basic fault. Nothing is checked.
+    /// The role is changing, or the VIP has a more basic fault. Only the name servers may be checked.
     #[default]
     Neither,
     Standby,

@@ -94,7 +94,7 @@ pub struct History {
     job: Option<Job>,
     /// The id of the last job that counts as an intervention, and what it has done.
     outcome: Option<(u32, Intervention)>,
-    /// How often the service has begun to start.
+    /// Rises when the service begins to start, and again when it becomes active. One start can therefore count twice.
     pub starts: u64,
     /// The last job that found the service down and left it so, until it is taken.
     pub idle_job: Option<u32>,
