@@ -265,8 +265,8 @@ pub struct Vip {
     pub prefix: u8,
     /// `None` means the interface that has a static address in the same network.
     pub interface: Option<String>,
-    /// The lifetime that each renewal gives the address. The kernel removes the address automatically after that, at
-    /// most `KERNEL_SLACK` late.
+    /// The lifetime that each renewal gives the address. The kernel removes the address automatically after that. An
+    /// idle kernel is at most `KERNEL_SLACK` late.
     pub valid: Duration,
     pub renew_every: Duration,
     /// The address is renewed only while at least this much of the lease remains. `vip.rs` calls this value R.

@@ -73,7 +73,7 @@ pub struct NodeFacts {
     pub priority: u32,
     /// Each finding, with how many milliseconds it has lasted.
     pub findings: BTreeMap<Finding, u64>,
-    /// Each grade that the node has had before, with how many milliseconds ago that ended.
+    /// Each grade from which the node has improved, with how many milliseconds ago that last happened.
     pub earlier_grades: BTreeMap<Grade, u64>,
     /// True if the node may have just died: an election has replaced it as the leader, or it does not follow the new
     /// leader yet.

@@ -6,8 +6,8 @@
 //!    better than `Unable` takes it.
 //! 2. A switchover, a shutdown or a drain is obeyed, or refused with a reason. Unless it is forced, it waits for a
 //!    procedure that keeps the PBX down.
-//! 3. A restore, a stop, maintenance or an intervention by hand *pins* the role: it stays in place while the node has
-//!    its mount and its agent.
+//! 3. A restore, a stop, maintenance or an intervention by hand *pins* the role: it stays in place unless the node
+//!    halts, or its mount, its disk, its agent or its lease fails (`Rule::EndsPin`).
 //! 4. A strictly better node takes over when a finding has outlasted its patience.
 //! 5. A command with `--when-idle` has its turn when there are no calls.
 //! 6. A failback to a node with a higher priority runs when there are no calls.

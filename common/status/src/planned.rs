@@ -3,8 +3,8 @@
 //! A drill rehearses a failover by cutting the active node off. A procedure is a command of several recorded steps,
 //! such as `holdfast migrate`.
 //!
-//! A planned problem still counts for the verdict, but needs no action and sends no alert. No problem counts as planned
-//! by a procedure that has failed, or whose node has stopped answering.
+//! A planned problem still counts for the verdict, but needs no action. Its event has the severity `info` for the first
+//! hour. No problem counts as planned by a procedure that has failed, or whose node has stopped answering.
 
 use holdfast_catalog::Mark;
 

@@ -141,7 +141,7 @@ impl Review<'_> {
             |problem: &Problem| problem.concerns(Topic::Vip) && !problem.has(Mark::NoVipOutage) && problem.needs_action;
         self.escalate(Severity::Critical, |problem| problem.id == Kind::VipLinkDown);
         // If the agent gives up although no unit has failed, the VIP is what does not work. During maintenance the
-        // agent does not give up, and only its findings show the fault.
+        // agent does not give up for a failed network check, and only its findings show that fault.
         let is_cut_off = has_found(agent, Finding::VipFailed) || has_found(agent, Finding::GatewayUnreachable);
         let is_vip_useless = !agent.vip_held || is_cut_off || (agent.gives_up && !agent.pbx_failed);
         if vip.is_empty() || !is_vip_useless || self.has_outage() {

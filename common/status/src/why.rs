@@ -38,8 +38,8 @@ pub struct Explanation {
 }
 
 impl Explanation {
-    /// Takes the facts of the running cluster. Returns `None` if the leader runs another release, or if no node that
-    /// answers has any facts.
+    /// Takes the facts of the running cluster. Returns `None` if the leader answers without facts that this release can
+    /// read, or if no node that answers has any.
     pub fn of(cluster: &Cluster<'_>) -> Option<Self> {
         let names: Vec<String> = cluster.nodes.iter().map(|node| node.name.to_owned()).collect();
         let (mut facts, source) = cluster.placement_with_source()?;

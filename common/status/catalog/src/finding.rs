@@ -57,8 +57,8 @@ impl Grade {
 /// A property of a finding that some code treats specially. Each row of the catalog lists the rules of its findings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// The finding moves the role even while maintenance or a stop pins it in place, because the node has lost its
-    /// mount or its agent.
+    /// The finding moves the role even while maintenance or a stop pins it in place, because the node has halted, or
+    /// its mount, its disk, its agent or its lease has failed.
     EndsPin,
     /// Not even `--force` moves the role to a node with this finding. That is also true of the grades `Unable` and
     /// `Barred`.

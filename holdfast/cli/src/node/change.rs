@@ -91,7 +91,8 @@ impl Remove {
     }
 }
 
-/// Returns the member with the address from the command line, or with its present address if none is given.
+/// Returns the member with the address from the command line. Without one, its address is empty, and the daemon keeps
+/// the present one.
 pub(super) fn member_at(config: &Config, node: &str, addr: Option<&str>) -> Result<Member, Error> {
     let Some(addr) = addr else {
         return Ok(Member {
