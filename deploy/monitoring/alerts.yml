@@ -48,8 +48,8 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "No standby of cluster {{ $labels.cluster }} could take over."
-          description: "A failure of the active node would end the service. `holdfast status` gives each standby's reason."
+          summary: "No standby of cluster {{ $labels.cluster }} is ready."
+          description: "A failure of the active node may end the service. `holdfast status` gives each standby's reason."
 
       - alert: HoldfastFailover
         expr: max by (cluster) (increase(holdfast_failovers_total[10m])) > 0

@@ -91,7 +91,7 @@ fn add_unready_standbys(cluster: &Cluster<'_>, links: &network::Links<'_>, probl
         if node.is_ready() || is_explained || matches!(node.role, Role::Active | Role::Handover) {
             continue;
         }
-        let summary = format!("{} could not take over: {}", node.name, node.why_not_ready());
+        let summary = format!("{} is not ready: {}", node.name, node.why_not_ready());
         let advice = "This normally ends within seconds. If it lasts, read the node's journal.";
         problems.push(
             Problem::new(Kind::NodeNotReady, summary)

@@ -49,10 +49,49 @@ fn describe_serving(cluster: &Cluster<'_>, active: &Node<'_>) -> String {
 
 /// Describes which standby would take over if the active node died.
 fn describe_takeover(cluster: &Cluster<'_>) -> String {
+    let (ready, successors) = takeover_candidates(cluster);
+    match (ready.as_slice(), successors.as_slice()) {
+        ([], []) => "no standby could take over".to_owned(),
+        ([], [name]) => format!("{name} is not ready, but could take over"),
+        ([], names) => format!("{} are not ready, but could take over", words::list(names)),
+        (ready, _) => format!("{} could take over", words::list(ready)),
+    }
+}
+
+/// Returns two sentences that explain the headline if it says that no standby could take over, although one is ready.
+/// A switchover has the vote of the active node, and a failover does not.
+pub fn why_ready_is_not_enough(cluster: &Cluster<'_>, assessment: &Assessment) -> Option<String> {
+    let active = cluster.active()?;
+    let (ready_after_loss, successors) = takeover_candidates(cluster);
+    let could_fail_over = !ready_after_loss.is_empty() || !successors.is_empty();
+    if could_fail_over || active.status.alone || assessment.health == Health::Critical {
+        return None;
+    }
+    let ready = cluster.nodes.iter().filter(|node| node.could_take_over());
+    let ready: Vec<&str> = ready.map(|node| node.name).collect();
+    let cause = match ready.as_slice() {
+        [] => return None,
+        [name] => format!("{name} alone has no quorum"),
+        names => format!("{} cannot form a quorum", words::list(names)),
+    };
+    let effect = match cluster.has_no_pbx() {
+        true => "the service stops",
+        false => "calls stop",
+    };
+    Some(format!(
+        "You can switch over to {}. If {} fails now, {effect}, because {cause}.",
+        ready.join(" or "),
+        active.name
+    ))
+}
+
+/// Returns the names of the ready standbys that would serve if the active node died, and of the best standbys that
+/// would, whether they are ready or not. Both lists are empty if the standbys would have no quorum.
+fn takeover_candidates<'a>(cluster: &Cluster<'a>) -> (Vec<&'a str>, Vec<&'a str>) {
     let facts_after_loss = cluster
         .placement()
         .and_then(|facts| Some(facts.without(facts.holder()?)));
-    let (ready, others) = match facts_after_loss {
+    match facts_after_loss {
         Some(facts) => {
             let successors = place(&facts).successors;
             // Without a successor, as without a quorum, no node counts as ready.
@@ -67,11 +106,6 @@ fn describe_takeover(cluster: &Cluster<'_>) -> String {
             (ready.map(|node| node.name).collect(), Vec::new())
         }
         None => (Vec::new(), Vec::new()),
-    };
-    match (ready.as_slice(), others.as_slice()) {
-        ([], []) => "no standby could take over".to_owned(),
-        ([], others) => format!("{} would take over, but is not ready", others.join(" or ")),
-        (ready, _) => format!("{} could take over", words::list(ready)),
     }
 }
 

@@ -60,6 +60,7 @@ pub mod internal {
 
     pub use crate::absence::{Absence, DISTANT_FROM, Obstacle, Outlook};
     pub use crate::agent_report::{findings_of, report_of, sentences_of};
+    pub use crate::headline::why_ready_is_not_enough;
     pub use crate::keys::{Key, Pair, Record};
     pub use crate::ownership::{End, Owner, leaving_node};
     pub use crate::sameness::{

@@ -640,6 +640,11 @@ fn the_headline_promises_a_takeover_only_if_the_standbys_could_elect() {
     let expected = "DEGRADED: n1 is serving; no standby could take over - [replication-link-down]";
     assert_eq!(scene.headline(), expected);
     assert_eq!(crate::json(&scene.0)["nodes"][1]["could_take_over"], true);
+    let why = crate::internal::why_ready_is_not_enough(&crate::view::Cluster::of(&scene.0), &assess(&scene.0));
+    assert_eq!(
+        why.unwrap(),
+        "You can switch over to n2 or n3. If n1 fails now, calls stop, because n2 and n3 cannot form a quorum."
+    );
     // The facts of release 0.3.0 have no links.
     scene.place(|_| {});
     assert_eq!(scene.headline(), expected);

@@ -309,11 +309,11 @@ pub fn readiness(cluster: &Cluster<'_>, name: &str) -> State {
             State::Starting(why) | State::Stalled(why) | State::Failed(why) => State::Stalled(why),
         }
     } else if node.could_take_over() {
-        State::Good(format!("{name} could take over."))
+        State::Good(format!("{name} is ready."))
     } else if node.is_ready() {
         State::Good(format!("{name} is up to date and votes."))
     } else if node.reachable {
-        State::Stalled(format!("{name} could not take over: {}", node.why_not_ready()))
+        State::Stalled(format!("{name} is not ready: {}", node.why_not_ready()))
     } else {
         State::Stalled(format!("{name} is unreachable"))
     }

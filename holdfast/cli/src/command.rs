@@ -149,7 +149,7 @@ Example:
 
 #[derive(Subcommand)]
 pub enum Config {
-    /// Check a configuration and its certificates, and report all findings with line numbers
+    /// Check a configuration and its certificates, and report all errors and warnings with line numbers
     ///
     /// An error means that the daemon refuses the file. A warning means that the file is accepted, but that the daemon
     /// or a unit would probably not work on this machine.

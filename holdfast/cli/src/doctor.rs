@@ -33,7 +33,7 @@ pub struct Doctor {
     /// Exit with 1 on warnings too, except those about security
     #[arg(long)]
     strict: bool,
-    /// Also write the findings, status, events, configuration and logs to this .tar.gz file, without secrets
+    /// Also write the results, status, events, configuration and logs to this .tar.gz file, without secrets
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
     /// While the daemons are stopped: listen on both ports and wait this long for `holdfast doctor --wait` on the peers

@@ -15,7 +15,7 @@ pub const UNKNOWN: u8 = 3;
 
 const HELP: &str = "\
 Exit codes:
-  0  OK        the PBX is served, and each standby could take over unless it has priority 0
+  0  OK        the PBX is served, and each standby is ready unless it has priority 0
   1  DEGRADED  the PBX is served, but redundancy is reduced or something needs action
   2  CRITICAL  there is no service, or a part that calls need is down
   3  UNKNOWN   this node's daemon did not answer, or the arguments are wrong

@@ -33,7 +33,7 @@ pub(crate) fn report(file: &Path, is_strict: bool) -> Result<bool> {
         output::complain(&format!("{name}: security warning: {what} {}", exposure::ADVICE));
     }
     if review.is_truncated() {
-        output::complain(&format!("{name}: there may be more findings than these"));
+        output::complain(&format!("{name}: there may be more errors or warnings than these"));
     }
     let errors = review.count(Severity::Error);
     let warnings = review.count(Severity::Warning);

@@ -21,7 +21,7 @@ use crate::output::say;
 #[derive(Args)]
 #[command(after_help = "Examples:\n  holdfast wait\n  holdfast wait --node n2 --timeout 2h")]
 pub struct Wait {
-    /// Wait only until this node could take over, or is active and serves
+    /// Wait only until this node is a ready standby, or is active and serves
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
     /// Fail after this long; 0 checks once

@@ -100,7 +100,7 @@ catalog! {
         }
     }
     NodeNotReady, NODE_NOT_READY = "node-not-ready", Roles, Alarm {
-        text: "The node could not take over, or is active and unfit.",
+        text: "A standby is not ready, or the active node is unfit.",
         advice: "Fix the reported reason. After a unit's failure, run `holdfast clear`.",
         marks: [Absence, OfCutOver],
         findings: {
@@ -219,8 +219,8 @@ catalog! {
         }
     }
     MountLost, MOUNT_LOST = "mount-lost", Data, Alarm {
-        text: "Something unmounted or covered the active mount, which restarted the PBX.",
-        advice: "That ended the role and killed the PBX here. Find out what did it, then run `holdfast clear`.",
+        text: "Something unmounted or covered the active mount. That ended the node's role and killed its PBX.",
+        advice: "Find out what did it, then run `holdfast clear`.",
     }
     ForeignMount, FOREIGN_MOUNT = "foreign-mount", Data, Alarm {
         text: "Another file system is mounted below the mount and is not replicated.",
@@ -431,7 +431,7 @@ catalog! {
     VipLinkDown, VIP_LINK_DOWN = "vip-link-down", Vip, Alarm {
         text: "The VIP's interface has no link. A standby that has one takes over within a second, or after five if \
             its own link has only just returned.",
-        advice: "Check its cable and switch port. An active node fails over to a standby that has a link.",
+        advice: "Check the interface's cable and switch port.",
         findings: {
             AdditionalLinkDown = 5: Partial, LINK, [], "the interface of an additional VIP has no link";
             LinkDown = 15: Failed, LINK, [SilencesVip, MayResume], "the interface of its VIP has no link";
@@ -440,8 +440,7 @@ catalog! {
     VipNoInterface, VIP_NO_INTERFACE = "vip-no-interface", Vip, Alarm {
         text: "No interface matches the configuration. A VIP that is held stays on a renamed interface; otherwise a \
             standby takes over.",
-        advice: "Restore the interface, or correct vip.interface and restart vip-agent. An active node that cannot \
-            keep the VIP fails over.",
+        advice: "Restore the interface, or correct vip.interface and restart vip-agent.",
         marks: [OfServer],
         findings: {
             NoInterface = 31: Unable, STANDBY, [], "it has no interface for the VIP";
@@ -510,8 +509,9 @@ catalog! {
             isolated from each other on purpose, run `holdfast clear`.",
     }
     VipError, VIP_ERROR = "vip-error", Vip, Alarm {
-        text: "The kernel refused to change or read the address.",
-        advice: "vip-agent retries. An active node that cannot add the VIP fails over.",
+        text: "The kernel refused to change or read the address. `vip-agent` retries, and an active node that cannot \
+            add the VIP fails over.",
+        advice: "If it lasts, read `journalctl -u vip-agent` and fix the reported cause.",
     }
     VipAcquireFailed, VIP_ACQUIRE_FAILED = "vip-acquire-failed", Vip, Alarm {
         text: "The [`acquire` command](vip.md#addresses-that-an-api-moves) failed or timed out, so phones may not \
@@ -551,13 +551,13 @@ catalog! {
             proxy ARP.",
     }
     VipStray, VIP_STRAY = "vip-stray", Vip, Alarm {
-        text: "A standby has the VIP. The agent removes it.",
-        advice: "vip-agent removes it. If it returns, check netplan, keepalived and Pacemaker on this node.",
+        text: "Something other than `vip-agent` gave a standby the VIP. The agent removes it.",
+        advice: "If the VIP returns to this node, check netplan, keepalived and Pacemaker there.",
         marks: [NoVipOutage],
     }
     VipVanished, VIP_VANISHED = "vip-vanished", Vip, Info {
-        text: "The VIP expired or was removed. The agent adds it again.",
-        advice: "vip-agent adds it again while this node holds the lease.",
+        text: "The VIP expired or was removed. The agent adds it again while the node holds the lease.",
+        advice: "If it happens again, check whether a network manager removes the address, or the node stalls.",
     }
     WatchdogUnavailable, WATCHDOG_UNAVAILABLE = "watchdog-unavailable", Vip, Alarm {
         text: "The driver is missing, or another program holds the device.",
@@ -573,8 +573,8 @@ catalog! {
         }
     }
     UnitUnhealthy, UNIT_UNHEALTHY = "unit-unhealthy", Pbx, Outage {
-        text: "The unit's health check fails.",
-        advice: "It is restarted if that continues.",
+        text: "The unit's health check fails. The unit is restarted if that continues.",
+        advice: "Read the unit's log for the cause.",
     }
     UnitNotRunning, UNIT_NOT_RUNNING = "unit-not-running", Pbx, Outage {
         text: "The unit is starting, stopping or stopped on the active node.",
@@ -590,9 +590,8 @@ catalog! {
         advice: "Fix what reports it, such as Docker.",
     }
     UnitEngineDown, UNIT_ENGINE_DOWN = "unit-engine-down", Pbx, Alarm {
-        text: "Docker or systemd does not answer, so nothing can be started on this node.",
-        advice: "Repair Docker, or D-Bus for a systemd unit. What runs is left alone, but nothing can be started \
-            here.",
+        text: "Docker or systemd does not answer, so nothing can be started on this node. What runs is left alone.",
+        advice: "Repair Docker, or D-Bus for a systemd unit.",
         hides: [UnitUnavailable],
         findings: {
             EngineDown = 25: Broken, STANDBY, [OfUpdate], "its units cannot be started or checked";
@@ -600,8 +599,8 @@ catalog! {
     }
     UnitProbeSuspect, UNIT_PROBE_SUSPECT = "unit-probe-suspect", Pbx, Alarm {
         text: "A [probe](units.md#probes) passes on no node, and causes no more restarts.",
-        advice: "It causes no more restarts. If calls work, correct the probe and run `holdfast config apply`. If \
-            they do not, repair the PBX and run `holdfast pbx restart`.",
+        advice: "If calls work, correct the probe and run `holdfast config apply`. If they do not, repair the PBX and \
+            run `holdfast pbx restart`.",
     }
     UnitStopTimeout, UNIT_STOP_TIMEOUT = "unit-stop-timeout", Pbx, Info {
         text: "The unit did not stop in time and was killed.",
@@ -621,7 +620,7 @@ catalog! {
     }
     UnitReloadFailed, UNIT_RELOAD_FAILED = "unit-reload-failed", Pbx, Alarm {
         text: "`vip-agent` refused the file, and its units are unchanged.",
-        advice: "The units are unchanged. Correct the file, then run `systemctl reload vip-agent`.",
+        advice: "Correct the file, then run `systemctl reload vip-agent`.",
         marks: [OfCutOver],
     }
     UnitMisconfigured, UNIT_MISCONFIGURED = "unit-misconfigured", Pbx, Alarm {
@@ -656,8 +655,8 @@ catalog! {
         marks: [NoObjection],
     }
     ServerDiffers, SERVER_DIFFERS = "server-differs", Host, Alarm {
-        text: "A server has [other settings](local-files.md#settings-of-the-server) than the one on which the PBX has run, \
-            such as another time zone. It can still take over.",
+        text: "A server has [other settings](local-files.md#settings-of-the-server) than the one on which the PBX has \
+            run, such as another time zone. It still counts as ready.",
         advice: "Change the setting that the message names, or accept the difference with `holdfast clear`.",
         marks: [OfServer],
     }
@@ -786,9 +785,9 @@ catalog! {
         }
     }
     ConfigInvalid, CONFIG_INVALID = "config-invalid", Host, Alarm {
-        text: "The daemon ignores the file and would not start again.",
-        advice: "The daemon keeps its previous configuration, but it would not start again. Fix what `holdfast config \
-            validate` reports before you restart it.",
+        text: "The configuration file has an error. The daemon keeps its previous configuration, but would not start \
+            again.",
+        advice: "Fix what `holdfast config validate` reports. Do not restart the daemon until then.",
     }
     ConfigPending, CONFIG_PENDING = "config-pending", Host, Alarm {
         text: "The file was edited, and the change is not in effect.",
@@ -811,8 +810,8 @@ catalog! {
     }
     ConfigDiffers, CONFIG_DIFFERS = "config-differs", Host, Alarm {
         text: "A node uses other settings. The VIP, the PBX, the archive or the alerts may be missing after a failover.",
-        advice: "A failover would change the settings. Compare them with `holdfast config diff`, and run `holdfast config \
-            apply` on the node whose file is right.",
+        advice: "Compare the settings with `holdfast config diff`, and run `holdfast config apply` on the node whose \
+            file is right.",
         marks: [AboutPeer, OfChange],
     }
     MembershipDiffers, MEMBERSHIP_DIFFERS = "membership-differs", Host, Alarm {
@@ -840,9 +839,9 @@ catalog! {
             it as [Certificates](operations.md#certificates) describes.",
     }
     ClockSkew, CLOCK_SKEW = "clock-skew", Host, Alarm {
-        text: "A clock is three seconds or more off. File times would jump at a failover.",
-        advice: "Fix the clock (`timedatectl`, `chronyc tracking`). Replication does not use it, but file times and \
-            call records would jump at a failover.",
+        text: "A clock is three seconds or more off. Replication does not use it, but file times and call records \
+            would jump at a failover.",
+        advice: "Fix the clock (`timedatectl`, `chronyc tracking`).",
     }
     LogLinesDropped, LOG_LINES_DROPPED = "log-lines-dropped", Host, Info {
         text: "The journal stalled, and log lines were lost.",

@@ -41,7 +41,7 @@ pub enum Backup {
     /// Check the repository now, as the job does once a day. Calls and backups are not affected
     ///
     /// It checks the structure and reads the next share of the data, or the share that has failed. If it passes, the
-    /// alarm of an earlier check ends. It waits while another node checks or prunes.
+    /// problem from an earlier check ends. It waits while another node checks or prunes.
     #[command(after_help = "Example:\n  holdfast backup check --read-all")]
     Check {
         /// Download and verify all data

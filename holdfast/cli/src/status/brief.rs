@@ -27,6 +27,9 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
         list(&mut page, problems, explained, listed, clock);
         page.gap();
         nodes(&mut page, &cluster, clock);
+        if let Some(why) = report::internal::why_ready_is_not_enough(&cluster, &assessment) {
+            page.line("", &why);
+        }
         page.gap();
         page.cut("", &footer(&cluster, clock), Style::new());
         if jobs::last_success(&cluster.orders, jobs::BACKUP).is_some() {

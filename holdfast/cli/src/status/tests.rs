@@ -554,4 +554,5 @@ Last backup: none.
         text.contains("  ! [node-unreachable] n3 is unreachable") && text.contains("replace n3"),
         "{text}"
     );
+    assert!(text.contains("\nYou can switch over to n2. If n1 fails now,"), "{text}");
 }

@@ -55,6 +55,9 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
         page.styled("", line, if number == 0 { BOLD } else { Style::new() });
     }
     readiness(&mut page, &cluster, clock);
+    if let Some(why) = report::internal::why_ready_is_not_enough(&cluster, &assessment) {
+        page.line("  ", &why);
+    }
     healthy_runs(&mut page, &cluster, clock);
     last_failover(&mut page, &cluster, clock);
     scrubs(&mut page, &cluster, clock);
@@ -165,7 +168,7 @@ fn overview(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
 fn readiness(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     let active = cluster.active().map(|node| node.name);
     page.gap();
-    page.styled("", "Could take over", BOLD);
+    page.styled("", "Ready for a switchover", BOLD);
     for node in cluster.nodes.iter().filter(|node| Some(node.name) != active) {
         page.line("  ", &format!("{}: {}", node.name, could_take_over(node, clock)));
     }

@@ -98,7 +98,7 @@ pub(crate) fn recovery(alarms: &[Event], now_unix_ms: u64, is_ready: impl Fn(&st
             && !alarms.iter().any(gives_all_clear)
     };
     let failover = alarms.iter().find(needs_all_clear)?;
-    let message = format!("{} could take over again after the failover", node(failover)?);
+    let message = format!("{} is ready again after the failover", node(failover)?);
     Some(
         Draft::new(kind::RECOVERED, failover.severity, message)
             .about(node(failover).map(str::to_owned))

@@ -198,7 +198,7 @@ fn health(out: &mut MetricWriter<'_>, snapshot: &Snapshot, cluster: &Cluster<'_>
     let ready = cluster.nodes.iter().filter(|node| node.could_take_over()).count();
     out.gauge(
         "standbys_ready",
-        "The number of standbys that could take over.",
+        "The number of standbys that are ready.",
         [sample([], ready as f64)],
     )?;
     out.gauge("term", "The Raft term.", [sample([], snapshot.status.term as f64)])
@@ -214,7 +214,7 @@ fn nodes(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     )?;
     out.gauge(
         "node_could_take_over",
-        "1 if the node is a standby that could take over.",
+        "1 if the node is a standby that is ready for a switchover.",
         flag(|node| node.could_take_over()),
     )?;
     out.gauge(

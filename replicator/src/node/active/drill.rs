@@ -18,7 +18,7 @@ pub enum DrillError {
     NotActive,
     #[error("a drill is already running")]
     AlreadyRunning,
-    #[error("no standby is ready to take over")]
+    #[error("no standby is ready")]
     NoStandby,
     #[error("{0} is not reachable or is still catching up, and an election needs both standbys")]
     NoQuorum(String),

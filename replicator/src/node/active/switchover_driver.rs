@@ -24,7 +24,7 @@ pub enum SwitchoverError {
     AlreadyRunning(String),
     #[error("this node is not active, so it has no role to give away")]
     NotActive,
-    #[error("no standby is reachable, up to date and able to take over; see `holdfast status`")]
+    #[error("no standby is reachable, up to date and able to serve; see `holdfast status`")]
     NoStandby,
     #[error("there is no node {0} in this cluster")]
     UnknownNode(String),
