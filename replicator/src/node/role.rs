@@ -1,5 +1,5 @@
-//! The pure state machine of the active role: promoting, active, suspended, lost and handing over. docs/architecture.md
-//! has a diagram.
+//! The pure state machine of the active role: promoting, active, suspended, lost and handing over.
+//! docs/internals/architecture.md has a diagram.
 //!
 //! `Role::step` makes the transitions that follow from elections, the lease and time. The node makes those that follow
 //! from a mount, a fence or a switchover (see `active::promotion` and `active::switchover_driver`).
@@ -69,7 +69,8 @@ impl Role {
 
     /// Returns the next state of the role. `grace_ms` is how long a suspension lasts, including a configured hold.
     pub fn step(self, facts: &Facts, grace_ms: u64) -> Self {
-        let may_serve = facts.leader && facts.now_ms < facts.lease_until_ms && !facts.stalled;
+        let has_lease = facts.leader && facts.now_ms < facts.lease_until_ms;
+        let may_serve = has_lease && !facts.stalled;
         match self {
             // A role begins only when every change that was ever acknowledged is applied on this node.
             Self::None if may_serve && facts.own_term_applied && facts.eligible && !facts.other_elected => {
@@ -84,11 +85,13 @@ impl Role {
             Self::Promoting { term } if !may_serve => Self::Lost { term },
             Self::Promoting { .. } => self,
             Self::Active { term } if may_serve && facts.term == term => self,
+            // A stall does not suspend a switchover, which has its own time limits. vip-agent would not stop the PBX of a
+            // suspended role, and the switchover would go on without that stop.
+            Self::HandOver { .. } if has_lease => self,
             Self::Active { term } | Self::HandOver { term } if !may_serve => Self::Suspended {
                 term,
                 grace_until_ms: facts.now_ms + grace_ms,
             },
-            Self::HandOver { .. } => self,
             // The agent is killing the PBX. A process that waits for the mount dies only when the mount is aborted.
             Self::Suspended { term, .. } if facts.pbx_abandoned => Self::Lost { term },
             // The role resumes, possibly in a later term that this node has won.
@@ -102,7 +105,7 @@ impl Role {
                 term: facts.term,
                 grace_until_ms,
             },
-            Self::Suspended { .. } | Self::Active { .. } => self,
+            Self::Suspended { .. } | Self::Active { .. } | Self::HandOver { .. } => self,
         }
     }
 
@@ -149,6 +152,26 @@ mod tests {
             }
         );
         assert_eq!(role.step(&leading(3), 3000), Role::Active { term: 3 });
+    }
+
+    #[test]
+    fn only_the_loss_of_the_lease_suspends_a_switchover() {
+        let stalled = Facts {
+            stalled: true,
+            ..leading(3)
+        };
+        let expired = Facts {
+            lease_until_ms: 900,
+            ..leading(3)
+        };
+        let suspended = Role::Suspended {
+            term: 3,
+            grace_until_ms: 4000,
+        };
+        let handing_over = Role::HandOver { term: 3 };
+        assert_eq!(Role::Active { term: 3 }.step(&stalled, 3000), suspended);
+        assert_eq!(handing_over.step(&stalled, 3000), handing_over);
+        assert_eq!(handing_over.step(&expired, 3000), suspended);
     }
 
     #[test]
