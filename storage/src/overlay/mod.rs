@@ -215,9 +215,19 @@ impl Overlay {
     }
 
     /// Returns the pending changes to the keys with this prefix, in order, from `from` on. A value of `None` is a
-    /// delete. All these keys must be in one shard, as those of one directory or inode are.
+    /// delete.
     pub fn pending_range(&self, prefix: &[u8], from: &[u8]) -> Vec<(Key, Option<Bytes>)> {
-        self.keys(prefix).pending_range(prefix, from)
+        // The keys of one inode are in one shard, and so are the store's own values.
+        if key::owner(prefix).is_some() || prefix.first() == Some(&key::kind::STORE_VALUE) {
+            return self.keys(prefix).pending_range(prefix, from);
+        }
+        let mut changes = Vec::new();
+        for shard in &self.keys {
+            let keys = shard.read().expect("no panic under the lock");
+            changes.extend(keys.pending_range(prefix, from));
+        }
+        changes.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        changes
     }
 
     /// Returns the truncation count for a file. Get it before reading the file's size and data, and pass it to
@@ -241,5 +251,26 @@ impl Overlay {
     pub fn pieces(&self, ino: Ino, from: u64, to: u64) -> Vec<Piece> {
         let files = self.files[shard(ino)].read().expect("no panic under the lock");
         files.get(&ino).map(|file| file.pieces(from, to)).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_without_an_inode_finds_the_pending_keys_of_all_inodes() {
+        let overlay = Overlay::default();
+        let keys: Vec<Key> = (1..200).map(|number| key::inode(Ino(number))).collect();
+        for (index, key) in (1..).zip(&keys) {
+            let put = Effect::Put {
+                key: key.clone(),
+                value: Bytes::new(),
+            };
+            overlay.sequence(LogIndex(index), &[put]);
+        }
+        let pending = overlay.pending_range(key::INODES, &keys[10]);
+        let found: Vec<Key> = pending.into_iter().map(|(key, _)| key).collect();
+        assert_eq!(found, keys[10..]);
     }
 }
