@@ -114,6 +114,13 @@ fn sox_reads_an_interrupted_wav_at_its_full_length_after_the_repair() {
             .all(|file| file["state"] == "open")
     );
     assert!(run(&first, &["repair"], &directory).starts_with("Repaired 0 "));
+    // The pipe's reader has exited before the command starts, so a verification cannot finish.
+    for (command, exit_code) in [("list", 0), ("verify", 1)] {
+        let script = r#"exec > >(:); wait $!; exec holdfast recordings "$0" "$1""#;
+        let words = ["bash", "-c", script, command, directory.to_str().unwrap()];
+        let output = first.exec_within(&words, seconds(120)).unwrap();
+        assert_eq!(output.status.code(), Some(exit_code), "{command}: {output:?}");
+    }
     first.kill().unwrap();
 
     let next = wait_other(&lab, &first);

@@ -320,6 +320,11 @@ async fn list(selection: &Selection, verify: bool, verify_archive: bool) -> Resu
     while let Some(item) = active.next(&mut items).await? {
         is_intact &= !active.has_failed(&item) && ![item.matches_seal, item.archive_matches].contains(&Some(false));
         if item.state() != State::Unspecified && print(&listing.add(&item, &active.shown(&item)))? == Reader::Gone {
+            // A listing may be cut short, but a verification must not pass without the remaining recordings.
+            if verify {
+                complain("The verification has stopped, because its output is closed.");
+                return Ok(false);
+            }
             return Ok(is_intact);
         }
     }
