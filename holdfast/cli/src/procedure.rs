@@ -44,7 +44,7 @@ pub enum Command {
     Abort {
         #[command(flatten)]
         which: Which,
-        /// Only forget the procedure. Nothing is undone, and the PBX may stay down
+        /// Only forget the procedure. Its steps are not undone, and the PBX may stay down
         #[arg(long)]
         force: bool,
     },

@@ -10,7 +10,7 @@ use holdfast_status::view::Cluster;
 
 use super::record::Record;
 use super::session::{Session, advice};
-use super::{Context, Ended, live, restore};
+use super::{Context, Ended, leave, live, restore};
 
 /// Returns the files of this node's unfinished procedure of this name, or of any name. Of several, a restore comes
 /// first. If there is none, it tells the operator so, or fails with advice if a procedure has been begun elsewhere.
@@ -107,7 +107,7 @@ pub fn abort(cx: &Context<'_>, name: Option<&str>, force: bool) -> Result<()> {
     Ok(())
 }
 
-/// Removes a procedure's record and publishes its end, without undoing anything.
+/// Removes a procedure's record and publishes its end, without undoing its steps.
 fn forget(cx: &Context<'_>, session: &Session<'_>, files: &Files) -> Result<()> {
     let progress = files.progress().ok().flatten();
     let end = End {
@@ -120,7 +120,11 @@ fn forget(cx: &Context<'_>, session: &Session<'_>, files: &Files) -> Result<()> 
     };
     live::remove(files, end)?;
     session.publish_end(progress.as_ref().map_or(&files.name, |progress| &progress.command));
-    cx.say("The procedure is forgotten. Nothing was undone, and its orders stay; see `holdfast status`.");
+    // No order and no problem would show a read-only mount, and the PBX could not start on it.
+    if files.name == leave::NAME {
+        leave::allow_writes(cx)?;
+    }
+    cx.say("The procedure is forgotten. Its steps were not undone, and its orders stay; see `holdfast status`.");
     Ok(())
 }
 

@@ -34,6 +34,22 @@ fn leaving_is_undone_or_completed_and_the_server_can_begin_again() {
     terminal.finish(130);
     sh(n1, "holdfast procedure continue || true; holdfast wait");
     sh(n1, "touch /etc/pbx/file; holdfast wait");
+    // So does an abort that undoes nothing else. It is requested before the kill, or the daemon would undo the steps.
+    let terminal = leave_slowly(n1);
+    terminal.signal_at("Making the final pass", "0", "$worker");
+    sh(
+        n1,
+        "until findmnt --options ro /srv/holdfast; do sleep 0.01; done
+        worker=$(pgrep --parent $(cat /root/pid)); kill -STOP $worker
+        holdfast procedure abort --force || true; kill -KILL $worker",
+    );
+    terminal.finish(137);
+    sh(n1, "holdfast procedure abort --force; touch /etc/pbx/file");
+    refused(n1, "systemctl is-active pbx", "inactive");
+    sh(
+        n1,
+        "holdfast pbx start; holdfast wait; rm -r /*/*.holdfast-copy /var/lib/pbx.holdfast-copy",
+    );
     refused(n1, "holdfast leave", "not confirmed");
     sh(
         n1,

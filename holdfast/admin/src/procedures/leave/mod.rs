@@ -88,6 +88,14 @@ pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>) -> Result<E
     )
 }
 
+/// Makes the mount writable if the procedure was given up during its final pass, before this server has left.
+pub(super) fn allow_writes(cx: &Context<'_>) -> Result<()> {
+    if leaving::state(&cx.config_file).is_some() {
+        return Ok(());
+    }
+    read_only::end(&cx.config()?.mount.path)
+}
+
 /// Runs `holdfast leave --standby`, which takes this standby out of a cluster that has ended without it.
 pub fn standby(cx: &Context<'_>) -> Result<()> {
     let config = holdfast_config::load_without_keys(&cx.config_file)?;
