@@ -355,7 +355,8 @@ fn dispatch_peer_status(parts: &Sources, from: NodeId, status: &NodeStatus) {
 /// by this node, and tells the monitor which term's active node a drill has isolated.
 async fn follow_drills(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Monitor>) {
     let mut changes = register.changes();
-    crate::drill::end_unless_running(&local, &register);
+    // The first pass handles the values that the register had at the start.
+    changes.mark_changed();
     while changes.changed().await.is_ok() {
         crate::drill::end_unless_running(&local, &register);
         monitor
