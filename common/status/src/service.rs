@@ -307,7 +307,7 @@ impl Review<'_> {
         let advice = if has_found(agent, Finding::FailedBefore) {
             "It still replicates and votes. Fix the cause, then run `holdfast clear`."
         } else {
-            "It still replicates and votes. It becomes eligible again when the cause is fixed."
+            "It still replicates and votes. It is ready again when the cause is fixed."
         };
         self.add(Problem::new(Kind::NodeNotReady, summary).advice(advice));
     }

@@ -28,7 +28,7 @@ const EVERY_S: u64 = 15 * 60;
 pub struct Setup {
     /// The repository, as restic names it. It should be at another site
     repository: String,
-    /// The interval, from 10m to 1d. It must divide the hour or the day [default: as before, or 15m]
+    /// The interval: 10m, 12m, 15m, 20m, 30m, 1h, 2h, 3h, 4h, 6h, 8h, 12h or 1d [default: as before, or 15m]
     #[arg(long, value_name = "DURATION", value_parser = parse_interval)]
     every: Option<u64>,
     /// The file with the repository's password [default: restic's variables, this node's password, or a new one]

@@ -47,7 +47,7 @@ pub(super) fn router(site: &Site) -> Router {
     for (path, media_type, text) in PAGE {
         router = router.route(path, get(async move || ([(CONTENT_TYPE, media_type)], text)));
     }
-    let paths = "Not found. The paths are /, /health, /active, /metrics, /api/status and /api/events.\n";
+    let paths = "Not found. The paths are /, /health, /active, /metrics, /api/status, /api/events and /api/traffic.\n";
     router
         .fallback(async move || (StatusCode::NOT_FOUND, paths))
         .layer(from_fn_with_state(site.clone(), access::guard))

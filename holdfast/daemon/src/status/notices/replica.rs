@@ -74,7 +74,7 @@ impl Notices<'_> {
             let (id, advice) = match trouble.fault {
                 Fault::Unreadable(_) => (
                     Kind::DiskError,
-                    "Check the disk (kernel log, `smartctl`). This node is eligible again after a restart of holdfast.",
+                    "Check the disk (kernel log, `smartctl`). This node is ready again after a restart of holdfast.",
                 ),
                 Fault::Full => (
                     Kind::DiskFull,
@@ -83,7 +83,7 @@ impl Notices<'_> {
                 ),
                 Fault::Mending => (
                     Kind::DiskSlow,
-                    "The node is eligible again after 30 seconds without trouble.",
+                    "The node is ready again after 30 seconds without trouble.",
                 ),
                 Fault::Stalled | Fault::Mute | Fault::Slow(_) => (
                     Kind::DiskSlow,
