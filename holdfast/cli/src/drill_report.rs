@@ -50,6 +50,14 @@ pub(crate) fn to_text(result: &DrillResult) -> String {
             text,
             "Phones had no answer for {silence}, from the loss of the VIP until the PBX was healthy."
         );
+        // The drilled node answers phones until its lease ends, which a node that has really failed does not.
+        if let Some(total) = timeline(result).filter_map(|(_, ms)| ms).max() {
+            let _ = writeln!(
+                text,
+                "A real failure would take about {}, because phones also wait until it is detected.",
+                words::seconds(total)
+            );
+        }
     }
     text += match result.marker_survived {
         Some(true) => "The test file survived.\n",
