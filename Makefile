@@ -1,4 +1,4 @@
-.PHONY: help setup build demo evening failover-report stalls year soak pjdfstest kernel install-test upgrade-test crash power torture many bench compare test test-all check checks sim histories mutations fuzz properties catch-up digest archive-bench backup-bench outage-bench package docs
+.PHONY: help setup build demo evening failover-report stalls year soak pjdfstest kernel install-test upgrade-test crash power torture many bench compare test test-all check checks sim histories mutations fuzz properties catch-up digest archive-bench backup-bench outage-bench package docs site
 
 # The scripts use the optimised build unless a recipe says otherwise.
 export HOLDFAST_PROFILE := release
@@ -10,10 +10,11 @@ help:
 	@echo "make test ONLY=PATTERN  Build and run only the tests whose names contain it (root)"
 	@echo "make build       Build the optimised binaries"
 	@echo "make package     Build the Debian package; QUICK=1 packages the quick build, and OUTPUT= names the file"
-	@echo "make docs        Regenerate the command reference, docs/cli.md"
+	@echo "make docs        Regenerate the references for commands and problems"
+	@echo "make site        Build the manual as a web site with search; OUTPUT= names the directory"
 	@echo "make check       Run the formatters and linters"
 	@echo
-	@echo "Longer tests (docs/testing.md has their options):"
+	@echo "Longer tests (docs/internals/testing.md has their options):"
 	@echo "make test-all    Run every test that has not passed yet; MINUTES= or SHARD=2/8 runs a part (root)"
 	@echo "make upgrade-test FROM=COMMIT  Upgrade from that commit under load (root)"
 	@echo "make install-test  Install with Cargo from Git, and run a drill (root)"
@@ -151,6 +152,9 @@ package: setup
 
 docs: setup
 	@HOLDFAST_PROFILE=dev scripts/docs.sh
+
+site:
+	@scripts/site.sh $(if $(OUTPUT),"$$OUTPUT")
 
 check: setup
 	@scripts/check.sh
