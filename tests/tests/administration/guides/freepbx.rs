@@ -24,6 +24,12 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     assert_eq!(password(), own);
     assert!(sh(n1, &format!("echo yes | {migrate}")).contains("This is FreePBX"));
     assert_ne!(password(), own);
+    let certificate = "cat /etc/apache2/pki/webserver.crt";
+    assert_eq!(sh(n2, certificate), sh(n1, certificate));
+    sh(n1, "echo renewed >/etc/apache2/pki/webserver.crt");
+    wait_output(n1, "holdfast status || true", "/etc/apache2/pki");
+    sh(n1, "holdfast pbx sync --yes");
+    wait_output(n2, certificate, "renewed");
     sh(
         n1,
         "echo installed >/var/www/html/module; holdfast wait; fwconsole restart; sleep 5; holdfast wait",

@@ -5,6 +5,8 @@ sed --in-place '/^autoload/a noload => chan_sip.so' /etc/asterisk/modules.conf
 printf '[udp]\ntype=transport\nprotocol=udp\nbind=0.0.0.0\n' >/etc/asterisk/pjsip.conf
 mkdir -p /var/lib/asterisk/bin /var/www/html/admin
 touch /var/www/html/admin/bootstrap.php
+mkdir -p /etc/apache2/pki
+hostname >/etc/apache2/pki/webserver.crt
 password=of-$(hostname)
 cat >/etc/freepbx.conf <<END
 <?php
