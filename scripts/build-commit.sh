@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 . scripts/env.sh
 
 if ! commit=$(git rev-parse --quiet --verify "${1:-}^{commit}"); then
-    echo "build: FROM or AGAINST must name a commit of this repository; got '${1:-}'. docs/formats.md lists the releases." >&2
+    echo "build: FROM or AGAINST must name a commit of this repository; got '${1:-}'. docs/internals/formats.md lists the releases." >&2
     exit 2
 fi
 scripts/build.sh holdfast vip-agent holdfast-lab >&2

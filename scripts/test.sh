@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Starts the test runner in scripts/suite/. docs/testing.md describes its variables and its exit codes.
+# Starts the test runner in scripts/suite/. docs/internals/testing.md describes its variables and its exit codes.
 # Usage: test.sh        the gate, which is `make test`
 #        test.sh ci     what CI runs after the gate
 #        test.sh all    the jobs of the full suite that have not passed yet

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Puts an Asterisk site on three booted machines through seeded administration and faults.
-# docs/testing.md describes the variables SEED, EVENTS, ONLY and PACKAGE.
+# docs/internals/testing.md describes the variables SEED, EVENTS, ONLY and PACKAGE.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh

@@ -1,7 +1,7 @@
 //! The FUSE layer. It translates the kernel's requests, passes them to the backend and sends the replies.
 //!
 //! The planner decides what an operation changes, and the replicator decides when it is acknowledged. No FUSE thread
-//! waits for replication. `docs/semantics.md` lists the guarantees of each system call.
+//! waits for replication. `docs/internals/semantics.md` lists the guarantees of each system call.
 //!
 //! Each module imports only from those after it in this list: `snapshot`, `lifecycle`, `requests`, `recordings`,
 //! `cache`, `read_pool`, `protocol`, `options`, `backend`.

@@ -24,7 +24,7 @@ pub mod control {
     tonic::include_proto!("holdfast.control");
 }
 
-/// The replication stream's frame headers (prost on our own framing; see docs/formats.md).
+/// The replication stream's frame headers (prost on our own framing; see docs/internals/formats.md).
 pub mod stream {
     #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
     tonic::include_proto!("holdfast.stream");

@@ -2,7 +2,7 @@
 //! simulated operator acts on them.
 //!
 //! After a forced recovery or the restore of a machine, two *sides* may have different data. One side continues.
-//! Acknowledged writes that only the other side has are *stranded*. See docs/adr/0044-one-history.md.
+//! Acknowledged writes that only the other side has are *stranded*. See docs/internals/adr/0044-one-history.md.
 
 use crate::NodeId;
 use crate::exchange::Local;

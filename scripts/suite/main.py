@@ -118,7 +118,7 @@ def run_all(runner: Runner, chosen: Options, target: Path, directory: Path) -> S
     jobs = catalog.Catalog(programs, target, chosen.jobs or CLUSTER_JOBS).everything("dev" if chosen.is_quick else "dist")
     jobs = [job for job in jobs if chosen.only in job.name and shard_of(job, chosen.shard.count) == chosen.shard.number]
     if not jobs:
-        raise UsageError("ONLY and SHARD select no job; docs/testing.md has the names of the jobs")
+        raise UsageError("ONLY and SHARD select no job; docs/internals/testing.md has the names of the jobs")
     return resume(runner, jobs, verdicts)
 
 

@@ -2,7 +2,7 @@
 //!
 //! The agent has three concerns: the `address`, the `pbx` and the link to the `daemon`. The pure `core` makes the
 //! decisions about all three, and the loop in `agent` carries them out. The daemon decides on which node the PBX runs.
-//! `docs/glossary.md` defines the terms.
+//! `docs/internals/glossary.md` defines the terms.
 //!
 //! # Start and exit
 //! * If the daemon reports that this node is active, a starting agent adopts what it finds: the VIP and the healthy

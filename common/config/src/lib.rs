@@ -306,7 +306,7 @@ pub struct VipCommands {
 
 /// How much longer than its lifetime an idle kernel may keep an address. Lifetimes of 1, 2 and 3 s were measured to
 /// last 1.02, 2.04 and 3.13 s. A busy kernel may take longer, so a new owner also probes the network for the address
-/// (docs/adr/0006-lease-and-address.md).
+/// (docs/internals/adr/0006-lease-and-address.md).
 pub const KERNEL_SLACK: Duration = Duration::from_millis(300);
 
 impl Vip {

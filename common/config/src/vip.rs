@@ -6,7 +6,7 @@
 //!
 //! A new owner does not add the address before E + `Vip::wait_after_lease()`, which is that same moment. It also waits
 //! while another machine answers for the address, because a busy kernel may remove it later. It skips the wait if the
-//! old owner's kernel silences the address with a gate (docs/adr/0030-vip-gate.md).
+//! old owner's kernel silences the address with a gate (docs/internals/adr/0030-vip-gate.md).
 //!
 //! With the defaults, the lease is 50 ms × 19 − 1 % = 940 ms, R = 550 ms and valid = 1 s. The address is then gone at
 //! most 750 ms after the lease ends. The settings must satisfy these inequalities:

@@ -5,7 +5,7 @@
 //!
 //! 1. `holdfast_catalog::rows` lists the findings, which are the faults and drawbacks that give a node its grade.
 //! 2. `facts` is the input: the findings of all nodes, who is active, and the operator's orders.
-//! 3. `place` has the rules in the order of their precedence. `docs/placement.md` explains them to an operator.
+//! 3. `place` has the rules in the order of their precedence. `docs/failover.md` explains them to an operator.
 //!
 //! Raft, the lease and fencing may veto any decision, so a mistake here costs availability but never data.
 

@@ -1,7 +1,7 @@
 //! Reads the results of jobs that run once per cluster, such as the backup.
 //!
 //! The results are in the register, the key-value store that the nodes share. Each function takes a copy of it as
-//! `given`. docs/formats.md describes the values.
+//! `given`. docs/internals/formats.md describes the values.
 
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 //!
 //! The register holds the operator's orders, and values that the nodes record for each other. `Orders` is a copy of the
 //! whole register. Every entry is an `Order`, which has a revision, an on/off flag and a value as text. When two copies
-//! are merged, the higher revision wins. docs/formats.md describes the values.
+//! are merged, the higher revision wins. docs/internals/formats.md describes the values.
 
 use std::fmt;
 

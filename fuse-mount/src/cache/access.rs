@@ -44,7 +44,7 @@ impl Access {
     ///
     /// `FOPEN_DIRECT_IO` must never be set. With it, the write-back of a shared mapping overwrites acknowledged writes,
     /// and io_uring does not advance the file position. The kernel honors `O_DIRECT` without it. See
-    /// `docs/adr/0012-use-the-page-cache.md`.
+    /// `docs/internals/adr/0012-use-the-page-cache.md`.
     pub(crate) fn reply_flags(self, class: impl FnOnce() -> Option<Class>) -> FopenFlags {
         if self.can_skip_flush(class) {
             FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_NOFLUSH

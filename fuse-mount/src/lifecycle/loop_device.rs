@@ -1,6 +1,6 @@
 //! Creates the empty loop device on which the active node's file system is mounted. The kernel passes `sync` and
-//! `syncfs` only to a FUSE file system that has a block device (`docs/adr/0019-sync.md`). The device is never read or
-//! written.
+//! `syncfs` only to a FUSE file system that has a block device (`docs/internals/adr/0019-sync.md`). The device is never
+//! read or written.
 
 use linux_raw_sys::loop_device::{LO_FLAGS_AUTOCLEAR, LOOP_CONFIGURE, LOOP_CTL_GET_FREE, loop_config};
 use rustix::fs::{MemfdFlags, memfd_create, symlinkat};

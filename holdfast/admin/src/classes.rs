@@ -1,5 +1,5 @@
 //! Changes the storage class of directories through the mount, as `setfattr` does. A class determines what writes and
-//! `close` wait for, and is inherited from the directory (see docs/semantics.md).
+//! `close` wait for, and is inherited from the directory (see docs/internals/semantics.md).
 
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};

@@ -1,7 +1,7 @@
 //! Runs the units' `check_command` and probes for `holdfast migrate`, `holdfast config update` and `holdfast doctor`.
 //!
-//! A *profile* describes one kind of PBX, with its units and the scripts that they run; see docs/profiles.md. A
-//! *critical* unit is one whose failure can cause a failover.
+//! A *profile* describes one kind of PBX, with its units and the scripts that they run; see
+//! docs/units.md#write-a-profile. A *critical* unit is one whose failure can cause a failover.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Makes jemalloc the program's allocator, for RocksDB too. docs/adr/0008-memory.md compares it with glibc's.
+//! Makes jemalloc the program's allocator, for RocksDB too. docs/internals/adr/0008-memory.md compares it with glibc's.
 
 use tikv_jemallocator::Jemalloc;
 

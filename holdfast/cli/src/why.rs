@@ -14,7 +14,7 @@ use crate::local::{Daemon, Target, block_on};
 use crate::output;
 
 const HELP: &str = "\
-docs/placement.md has the grades and the rules. Members of the group holdfast may run this without root.
+docs/failover.md has the grades and the rules. Members of the group holdfast may run this without root.
 
 Examples:
   holdfast why

@@ -1,4 +1,5 @@
-//! The catalog: the replicated list of archived copies (rule 1 in `lib.rs`). `docs/formats.md` lists its keys.
+//! The catalog: the replicated list of archived copies (rule 1 in `lib.rs`). `docs/internals/formats.md` lists its
+//! keys.
 //!
 //! A *copy* is the record of one content of one recording in one archive. Its key has a path and the content's hash.
 //! That path only says where the copy is listed, and lags behind a rename until [`follow`] or [`follow_directories`]

@@ -1,8 +1,9 @@
 //! The decisions about *membership*, which is the nodes' addresses and whether a node was removed. They are: which
 //! change an operator may make, which revision the change gets, and when a node adopts a peer's membership.
 //!
-//! The membership is in each node's configuration file, not in the log (docs/adr/0017-places-and-certificates.md).
-//! Everything here is a function of a [`Snapshot`] of what one node knows. Nothing reads a file, a clock or a socket.
+//! The membership is in each node's configuration file, not in the log
+//! (docs/internals/adr/0017-places-and-certificates.md). Everything here is a function of a [`Snapshot`] of what one
+//! node knows. Nothing reads a file, a clock or a socket.
 
 mod change;
 mod revision;

@@ -21,8 +21,8 @@
 //! Each directory imports only from the files of this directory and from the directories above it in this list. A
 //! method of `Node` may call any other.
 //!
-//! docs/glossary.md defines the terms. Points in time are milliseconds of CLOCK_BOOTTIME, unless they are said to be
-//! wall clock times.
+//! docs/internals/glossary.md defines the terms. Points in time are milliseconds of CLOCK_BOOTTIME, unless they are
+//! said to be wall clock times.
 
 mod active;
 mod advertise;

@@ -1,7 +1,7 @@
 //! Detects a fork between two logs before a node accepts a Raft message.
 //!
 //! Raft assumes that two entries with the same index and term are equal, but nodes that were restored from backups can
-//! use a term again. Two things in the messages reveal that (docs/adr/0044-one-history.md):
+//! use a term again. Two things in the messages reveal that (docs/internals/adr/0044-one-history.md):
 //!
 //! - Each append carries the end of the sender's *ancestry* in its `context` field, which raft-rs does not use. An
 //!   ancestry is a list of *spans*: ranges of entries of one term, each with a hash of its first change. It is built

@@ -1,5 +1,5 @@
 //! Keeps the register's orders within the history in which they were given. A *history* identifies a file system. A new
-//! one begins at its creation and at a forced recovery (docs/adr/0044-one-history.md).
+//! one begins at its creation and at a forced recovery (docs/internals/adr/0044-one-history.md).
 //!
 //! 1. Each copy of the register names its history, and so does everything that a node sends. Orders of another history
 //!    are refused.

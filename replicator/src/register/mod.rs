@@ -14,7 +14,7 @@
 //! 6. A node that serves alone is its own quorum, as it is for the log.
 //! 7. Orders stay within their [`history`], which is the identity of the file system.
 //!
-//! See docs/adr/0039-the-register.md.
+//! See docs/internals/adr/0039-the-register.md.
 
 pub mod configuration;
 pub mod history;

@@ -2,7 +2,7 @@
 //!
 //! A store's *ancestry* records which term each committed entry has, as *spans* of consecutive entries. It shows
 //! whether one replica has all entries of another. Two logs have *forked* if they have different entries at one index.
-//! See rule 2 in docs/adr/0044-one-history.md.
+//! See rule 2 in docs/internals/adr/0044-one-history.md.
 
 use super::ResyncError;
 use crate::node::relation::Relation;

@@ -1,7 +1,7 @@
 //! The decisions of a resync, which brings a replica (the *receiver*) up to date from another node's store (the
 //! *source*) instead of from the log. They are: when a node asks for a resync, who may be its source, what is compared
 //! and fetched, when a pass over the keys is repeated, and where the resync ends. The data itself is handled by
-//! `holdfast_storage::resync`. See docs/adr/0013-copies.md.
+//! `holdfast_storage::resync`. See docs/internals/adr/0013-copies.md.
 //!
 //! Nothing here has a clock, a channel or a socket. Requests and answers are the messages of `copy.proto`, which the
 //! daemon carries over gRPC and the simulator over its network.

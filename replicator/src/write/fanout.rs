@@ -9,7 +9,7 @@
 //! - If the other standby is ahead despite this delay, it becomes the preferred one.
 //!
 //! Changes that are far apart therefore go to both standbys without delay. To Raft, all of this is network latency. See
-//! docs/adr/0029-one-standby-first.md.
+//! docs/internals/adr/0029-one-standby-first.md.
 
 use crate::id::NodeId;
 use crate::raft::core::merge_appends;

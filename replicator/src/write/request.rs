@@ -42,7 +42,7 @@ pub struct Request {
 
 impl Request {
     /// Returns true for the frequent changes that the caller's thread sequences itself, which saves a switch to the
-    /// node's thread (docs/adr/0040-sequence-on-the-fuse-thread.md).
+    /// node's thread (docs/internals/adr/0040-sequence-on-the-fuse-thread.md).
     pub fn is_direct(&self) -> bool {
         matches!(
             self.op,

@@ -1,6 +1,6 @@
 //! Computes the BLAKE3 hashes of sixteen blocks at once. One block has only four BLAKE3 chunks to hash in parallel, but
 //! a processor's SIMD units can hash eight or sixteen. This module therefore hashes the same chunk of all blocks
-//! together, and then the same node of each block's hash tree (docs/adr/0023-checks-at-the-disks-rate.md).
+//! together, and then the same node of each block's hash tree (docs/internals/adr/0023-checks-at-the-disks-rate.md).
 
 use crate::types::BLOCK;
 use blake3::platform::Platform;

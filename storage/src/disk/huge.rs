@@ -1,5 +1,5 @@
 //! Physically contiguous memory for large direct I/O. With ordinary pages, each page may be a separate segment for the
-//! disk driver, and a request can have only a limited number of segments (docs/adr/0022-huge-pages.md).
+//! disk driver, and a request can have only a limited number of segments (docs/internals/adr/0022-huge-pages.md).
 
 use memmap2::{Advice, MmapMut};
 use std::alloc::{Layout, handle_alloc_error};

@@ -1,5 +1,5 @@
 //! Keeps several requests in flight with io_uring, and falls back to plain system calls where the kernel forbids it
-//! (docs/adr/0027-io-uring.md).
+//! (docs/internals/adr/0027-io-uring.md).
 
 use super::io::{Completed, Io, Kind};
 use super::lock;

@@ -77,7 +77,7 @@ impl Stretch {
 }
 
 /// Yields, for each stretch in order, the blocks that are unreadable or fail their checksum. The next stretches are
-/// read while one is hashed (docs/adr/0023-checks-at-the-disks-rate.md).
+/// read while one is hashed (docs/internals/adr/0023-checks-at-the-disks-rate.md).
 pub(crate) fn verify<'a, D: Disk, M: Meta>(
     store: &'a Store<D, M>,
     stretches: &'a [Stretch],

@@ -2,7 +2,7 @@
 //!
 //! The leader has already made every decision, so followers only apply the effects. An entry's data is little-endian: a
 //! version (u8), the term in which it was planned (u64), and then the effects, each as a tag (u8) and its fields. See
-//! *Log entry* in docs/formats.md.
+//! *Log entry* in docs/internals/formats.md.
 
 pub use crate::error::BadEntry;
 use crate::types::{BLOCK, Ino, LogIndex, MAX_OFFSET, MAX_WRITE, Term};

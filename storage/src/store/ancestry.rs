@@ -5,7 +5,7 @@
 //! ancestries of two replicas detects such a fork.
 //!
 //! A term consists of sections. The term's first entry begins the first section, and each later empty entry begins the
-//! next one. See docs/adr/0044-one-history.md.
+//! next one. See docs/internals/adr/0044-one-history.md.
 
 use crate::disk::Disk;
 use crate::error::{LogError, StoreError};

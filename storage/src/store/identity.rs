@@ -18,7 +18,8 @@ const WITH_KEPT_STATE: u32 = 4;
 const LASTING: &str = "lasting format ";
 /// The format of a store whose log has never used the log bypass. The first release reads it too.
 pub(crate) const WITHOUT_BYPASS: u32 = 2;
-/// The oldest format that can be opened. It must never exceed 2, the first released one (docs/adr/0016-versions.md).
+/// The oldest format that can be opened. It must never exceed 2, the first released one
+/// (docs/internals/adr/0016-versions.md).
 const OLDEST: u32 = 1;
 const HEAD: &str = "holdfast store, format ";
 

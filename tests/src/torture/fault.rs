@@ -4,8 +4,8 @@ use rustix::io::Errno;
 
 #[derive(Debug)]
 pub(super) enum Fault {
-    /// The node stopped being active, or the request timed out. `docs/semantics.md` describes what each errno means for
-    /// the outcome.
+    /// The node stopped being active, or the request timed out. `docs/internals/semantics.md` describes what each errno
+    /// means for the outcome.
     Lost(Errno),
     /// The file system returned a result that must never occur.
     Wrong(String),

@@ -1,4 +1,4 @@
-//! A server that struggles keeps its PBX. docs/pressure.md has the rules.
+//! A server that struggles keeps its PBX. docs/failover.md#a-busy-pbx has the rules.
 
 use std::fs;
 

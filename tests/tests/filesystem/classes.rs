@@ -1,4 +1,5 @@
-//! Tests on a real cluster what docs/semantics.md says about file classes, and that classes survive a failover.
+//! Tests on a real cluster what docs/internals/semantics.md says about file classes, and that classes survive a
+//! failover.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

@@ -12,7 +12,7 @@ const CALLS: &str = include_str!("conformance/calls.py");
 
 /// The output lines that may differ from a local file system.
 ///
-/// `known_to_differ` covers the features that docs/semantics.md lists as unsupported. The mount refuses them.
+/// `known_to_differ` covers the features that docs/internals/semantics.md lists as unsupported. The mount refuses them.
 ///
 /// The other lines concern S_ISGID on a file that its group may not execute. That combination is not a set-id bit, but
 /// the mark for mandatory locking, which Linux no longer has. FUSE_HANDLE_KILLPRIV_V2 does not clear it. For

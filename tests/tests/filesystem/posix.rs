@@ -463,7 +463,7 @@ fn hundred_thousand_names(folder: &Path) {
     assert_eq!(names_from(&dir, 0).len(), all.len() - gone.len());
 }
 
-/// Operations that docs/semantics.md lists as unsupported must be refused, without any partial effect.
+/// Operations that docs/internals/semantics.md lists as unsupported must be refused, without any partial effect.
 fn not_there(folder: &Path) {
     let file = open(&folder.join("file"));
     file.write_all_at(&[9; 16384], 0).unwrap();

@@ -1,5 +1,5 @@
-//! Tests the statements in docs/semantics.md that no application test covers: timestamps with mappings, holes, free
-//! space and unnamed files.
+//! Tests the statements in docs/internals/semantics.md that no application test covers: timestamps with mappings,
+//! holes, free space and unnamed files.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};

@@ -1,5 +1,5 @@
-//! Tests for each class what a call has waited for when it returns, as docs/semantics.md specifies. The calls run while
-//! the standbys or their disks are frozen, and those that must wait may not return before the thaw.
+//! Tests for each class what a call has waited for when it returns, as docs/internals/semantics.md specifies. The calls
+//! run while the standbys or their disks are frozen, and those that must wait may not return before the thaw.
 
 use std::ffi::c_void;
 use std::fs::{self, File, OpenOptions};

@@ -1,5 +1,6 @@
 //! The additional VIPs, which are those after the first. Each follows the lease like the first VIP. A fault of one
-//! never keeps the PBX from running on the others, and only lowers the node's grade to `Partial` (docs/placement.md).
+//! never keeps the PBX from running on the others, and only lowers the node's grade to `Partial`
+//! (docs/internals/placement.md).
 
 use std::time::Duration;
 

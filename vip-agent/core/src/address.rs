@@ -2,7 +2,7 @@
 //!
 //! `Core` derives a `Want` from the lease and the role. This module compares it with what the kernel was last known to
 //! have, and decides when to probe for the VIP, and when to add, announce, renew or remove it. It decides nothing about
-//! roles. docs/adr/0006-lease-and-address.md has the design.
+//! roles. docs/internals/adr/0006-lease-and-address.md has the design.
 //!
 //! * A *probe* is an ARP request or a neighbour solicitation that asks whether another host has the VIP.
 //! * The *source* is the source address of the node's routes. It is set to the VIP, so that the PBX sends from the VIP.

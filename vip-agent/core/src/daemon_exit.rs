@@ -1,5 +1,5 @@
 //! Ends the role at once when the daemon's process has provably exited, and decides when to report that to the peers.
-//! The report lets them elect a successor without waiting for the lease (docs/adr/0033-a-crashed-daemon.md).
+//! The report lets them elect a successor without waiting for the lease (docs/internals/adr/0033-a-crashed-daemon.md).
 
 use super::Core;
 use crate::clock::{BootMs, Now};

@@ -1,5 +1,5 @@
 //! Collects the faults that this agent has found on its node. The daemon decides from their findings where the PBX runs
-//! (docs/placement.md).
+//! (docs/internals/placement.md).
 
 use holdfast_placement::Finding;
 use holdfast_status::internal::Fault;

@@ -1,6 +1,6 @@
 //! Tracks *interventions*: stops and restarts of a unit that somebody else has requested through systemd or Docker.
-//! They are not faults (docs/adr/0047-an-ordinary-server.md). A *part* is the unit as a whole, or one of its compose
-//! services.
+//! They are not faults (docs/internals/adr/0047-an-ordinary-server.md). A *part* is the unit as a whole, or one of its
+//! compose services.
 //!
 //! 1. A part that somebody is restarting, or that a package update has stopped, is left alone until that ends. Only
 //!    this node knows of it, so a failover starts the part.

@@ -1,7 +1,7 @@
 //! The daemon's latest message about the role and the lease (`Facts`), and what it allows at a given time (`Standing`).
 //!
 //! A daemon that hangs or a connection that is cut needs no case of its own, because the last known lease expires.
-//! docs/glossary.md defines lease, gate, grace period, hold and register.
+//! docs/internals/glossary.md defines lease, gate, grace period, hold and register.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -15,7 +15,7 @@
 //!
 //! # Terms
 //!
-//! docs/glossary.md defines lease, term, suspension, hold and order. This file also needs these terms:
+//! docs/internals/glossary.md defines lease, term, suspension, hold and order. This file also needs these terms:
 //!
 //! * The *facts* are the daemon's latest message about the role, the lease and the orders (`Facts`).
 //! * The *standing* is what those facts allow at a given time (`Standing`). It changes without a new message when the
@@ -230,7 +230,7 @@ pub struct Policy {
     pub grace: Duration,
 }
 
-/// The timers of the VIPs (docs/adr/0006-lease-and-address.md).
+/// The timers of the VIPs (docs/internals/adr/0006-lease-and-address.md).
 #[derive(Debug, Clone, Copy)]
 pub struct VipPolicy {
     /// The lifetime that each renewal gives a VIP. The kernel removes the VIP when it ends.

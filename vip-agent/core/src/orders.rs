@@ -1,7 +1,8 @@
 //! Turns changes in the operator's orders into actions on the PBX.
 //!
-//! An *order* is a command that stays in force on all nodes, such as `holdfast pbx stop` (docs/units.md, "Commands").
-//! Its *revision* rises each time the command is given, so an agent can tell which orders it has yet to carry out.
+//! An *order* is a command that stays in force on all nodes, such as `holdfast pbx stop` (docs/failover.md, "Stops and
+//! maintenance"). Its *revision* rises each time the command is given, so an agent can tell which orders it has yet to
+//! carry out.
 
 use super::pbx::Pbx;
 use super::raised_faults::RaisedFaults;

@@ -1,5 +1,5 @@
 //! Takes the VIP back if an API has moved it to another machine after this node's `acquire` command succeeded. A late
-//! request of the previous node can cause that (docs/vip.md, "When the address has gone elsewhere").
+//! request of the previous node can cause that (docs/networks.md, "When the address has gone elsewhere").
 //!
 //! 1. The VIP counts as lost while the standbys' probes of it fail, or the last `check` command has failed.
 //! 2. `acquire` is then repeated, but only with the lease of a quorum. Two sides of a partition would otherwise take

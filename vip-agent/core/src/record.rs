@@ -1,4 +1,4 @@
-//! The *agent record*, which an agent leaves for the next agent on its node (docs/formats.md).
+//! The *agent record*, which an agent leaves for the next agent on its node (docs/internals/formats.md).
 //!
 //! It is stored as JSON in the register, the values that the nodes share outside the log. It survives a restart of the
 //! agent or the machine, so that no order is carried out twice and no failure is forgotten.

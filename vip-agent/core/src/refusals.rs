@@ -1,5 +1,5 @@
 //! Decides until when the gate, the VIPs' packet filter, drops *refusals*: the resets with which the kernel answers a
-//! TCP connection to a port that does not listen (docs/adr/0030-vip-gate.md).
+//! TCP connection to a port that does not listen (docs/internals/adr/0030-vip-gate.md).
 //!
 //! A caller that is refused fails at once, and a trunk then pauses its registration for a minute. A caller that gets no
 //! answer repeats its SYN, and is connected once the PBX listens.

@@ -1,4 +1,4 @@
-//! Decides how long the start of a unit or service may take (docs/pressure.md, "Slow starts").
+//! Decides how long the start of a unit or service may take (docs/units.md, "Slow starts").
 //!
 //! 1. The start timeout is paused while the start makes progress on the mount, for up to `START_EXTENSION_MAX`.
 //! 2. It is also paused while the name servers answer no node, until the start has taken `LONG_START_MAX`.

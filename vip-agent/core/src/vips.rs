@@ -2,7 +2,7 @@
 //! reach them, and how long the agent's loop may sleep.
 //!
 //! The *gate* is the packet filter with which the kernel silences the VIPs when the lease ends
-//! (docs/adr/0030-vip-gate.md).
+//! (docs/internals/adr/0030-vip-gate.md).
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 //! A closed socket proves nothing, because a daemon that lives closes it too. Without a proof, or if the peers cannot
 //! be told, they wait for the lease to expire.
 //!
-//! `docs/adr/0033-a-crashed-daemon.md` has the design.
+//! `docs/internals/adr/0033-a-crashed-daemon.md` has the design.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
 //! Makes the VIP the source address of what this node sends, without changing the node's own routes. To do so, the
-//! agent adds *copies* of those routes, which take precedence. `docs/adr/0006-lease-and-address.md` has the reasons.
+//! agent adds *copies* of those routes, which take precedence. `docs/internals/adr/0006-lease-and-address.md` has the
+//! reasons.
 //!
 //! For example, a node has the VIP 10.0.0.9 and this route in its main table:
 //!

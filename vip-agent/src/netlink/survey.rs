@@ -1,5 +1,5 @@
-//! Reads the routes and interfaces that the reachability checks depend on (docs/vip.md, "Reachability"). This *survey*
-//! is unrelated to the periodic survey of the PBX's software.
+//! Reads the routes and interfaces that the reachability checks depend on (docs/networks.md, "Reachability"). This
+//! *survey* is unrelated to the periodic survey of the PBX's software.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

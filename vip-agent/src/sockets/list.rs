@@ -1,5 +1,5 @@
 //! Encodes and decodes a set of TCP connections to the VIPs. The daemons share this compact form, so that the next
-//! holder of a VIP can tell the clients that their connections are gone (`docs/adr/0031-tcp-connections.md`).
+//! holder of a VIP can tell the clients that their connections are gone (`docs/internals/adr/0031-tcp-connections.md`).
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

@@ -95,11 +95,11 @@ pub(crate) use catalog;
 /// Sorts the findings by their bits at compile time. The build fails if the bits have a gap or do not fit into
 /// `Findings`.
 pub(crate) const fn by_bit<const N: usize>(findings: [crate::Finding; N]) -> [crate::Finding; N] {
-    assert!(N <= u64::BITS as usize, "`Findings` has no bit left");
+    assert!(N <= u64::BITS as usize, "no bit is left for another row");
     let mut sorted = findings;
     let mut next = 0;
     while next < N {
-        assert!((findings[next] as usize) < N, "a finding must take the next free bit");
+        assert!((findings[next] as usize) < N, "each row must take the next free bit");
         sorted[findings[next] as usize] = findings[next];
         next += 1;
     }

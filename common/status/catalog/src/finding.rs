@@ -1,7 +1,7 @@
 //! Findings and grades, which express what the faults of a node mean for the placement of the PBX.
 //!
 //! "The role" is the active role: the node that has it runs the PBX. `rows.rs` lists the findings, and
-//! `docs/placement.md` explains how they are used.
+//! `docs/internals/placement.md` explains how they are used.
 
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,6 @@
 
 use crate::{Kind, Topic};
 
-const PAGE: &str = "troubleshooting.md";
 const HEADING: &str = "\n## Problem ids\n";
 const SECTIONS: [(Topic, &str); 6] = [
     (Topic::Roles, "Quorum and roles"),
@@ -14,7 +13,7 @@ const SECTIONS: [(Topic, &str); 6] = [
     (Topic::Host, "Configuration and host"),
 ];
 
-/// Returns the troubleshooting page with a current list of problems, or `None` if it lacks that section.
+/// Returns the page with a current list of problems in its section "Problem ids", or `None` if it lacks that section.
 pub fn with_problem_list(page: &str) -> Option<String> {
     let (before, rest) = page.split_once(HEADING)?;
     let mut page = format!(
@@ -27,7 +26,8 @@ pub fn with_problem_list(page: &str) -> Option<String> {
             page += &format!("| `{}` | {text} | {advice} |\n", row.id);
         }
     }
-    Some(page + &rest[rest.find("\n## ")?..])
+    let later_sections = rest.find("\n## ").map_or("", |at| &rest[at..]);
+    Some(page + later_sections)
 }
 
 /// Turns each `[text](page.md#section)` into `text (docs/page.md#section)`.
@@ -38,12 +38,7 @@ pub(crate) fn without_links(mut markdown: &str) -> String {
         // name of a configuration section, such as `[web]`.
         let start = before.rmatch_indices('[').find(|(at, _)| !before[..*at].ends_with('`'));
         let Some((start, _)) = start else { break };
-        plain.extend([
-            &before[..start],
-            &before[start + 1..],
-            " (docs/",
-            if target.starts_with('#') { PAGE } else { "" },
-        ]);
+        plain.extend([&before[..start], &before[start + 1..], " (docs/"]);
         markdown = target;
     }
     plain + markdown
@@ -55,15 +50,15 @@ mod tests {
 
     #[test]
     fn the_manual_has_the_current_list() {
-        let page = std::fs::read_to_string(format!("../../../docs/{PAGE}")).unwrap();
+        let page = std::fs::read_to_string("../../../docs/problems.md").unwrap();
         assert!(with_problem_list(&page).unwrap() == page, "run `make docs`");
     }
 
     #[test]
     fn links_become_paths() {
         assert_eq!(
-            without_links("Set `[a]`, see [`[web]`](c.md#web) or [this](#that)."),
-            "Set `[a]`, see `[web]` (docs/c.md#web) or this (docs/troubleshooting.md#that)."
+            without_links("Set `[a]`, see [`[web]`](c.md#web) or [this](d.md#that)."),
+            "Set `[a]`, see `[web]` (docs/c.md#web) or this (docs/d.md#that)."
         );
     }
 }

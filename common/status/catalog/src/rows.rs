@@ -26,7 +26,7 @@ const NETWORK: Option<u64> = Some(6000);
 catalog! {
     DaemonUnreachable, DAEMON_UNREACHABLE = "daemon-unreachable", Roles, Outage {
         text: "This node's daemon does not answer. The cluster may be serving.",
-        advice: "Ask another node. See [The daemon does not start](#the-daemon-does-not-start).",
+        advice: "Ask another node. See [The daemon does not start](troubleshooting.md#the-daemon-does-not-start).",
     }
     NoQuorum, NO_QUORUM = "no-quorum", Roles, Outage {
         text: "This node reaches no other node, so it accepts no writes.",
@@ -45,7 +45,7 @@ catalog! {
     SingleReplica, SINGLE_REPLICA = "single-replica", Roles, Outage {
         text: "Only one node has all the data.",
         advice: "Start the third node, or wait for the resync. Otherwise see [Two nodes are \
-            lost](#two-nodes-are-lost).",
+            lost](troubleshooting.md#two-nodes-are-lost).",
     }
     MultipleActive, MULTIPLE_ACTIVE = "multiple-active", Roles, Alarm {
         text: "Two nodes claim to be active.",
@@ -58,12 +58,12 @@ catalog! {
         marks: [Derived, Takeover],
     }
     ProcedureRunning, PROCEDURE_RUNNING = "procedure-running", Roles, Info {
-        text: "A [procedure](procedures.md), such as a migration or a drill, is running. The problem is critical \
+        text: "A [procedure](operations.md#procedures), such as a migration or a drill, is running. The problem is critical \
             while it keeps the PBX down.",
         advice: "Wait. `holdfast procedure continue` on its node follows it.",
     }
     ProcedureUnfinished, PROCEDURE_UNFINISHED = "procedure-unfinished", Roles, Alarm {
-        text: "A [procedure](procedures.md) could be neither completed nor undone, or its node is down.",
+        text: "A [procedure](operations.md#procedures) could be neither completed nor undone, or its node is down.",
         advice: "Fix the cause. Its node keeps trying, and `holdfast procedure continue` there tries now.",
     }
     SetupWaiting, SETUP_WAITING = "setup-waiting", Roles, Passing {
@@ -275,7 +275,7 @@ catalog! {
         text: "A node started without changes that it had confirmed.",
         advice: "It receives them again, but such a node can lose acknowledged data. Its disk may ignore flushes, or \
             an old store was restored. Fix that, then run `holdfast clear`. See [A node lost confirmed \
-            writes](#a-node-lost-confirmed-writes).",
+            writes](troubleshooting.md#a-node-lost-confirmed-writes).",
         marks: [AboutPeer],
     }
     UnsyncedWritesLost, UNSYNCED_WRITES_LOST = "unsynced-writes-lost", Data, Alarm {
@@ -284,7 +284,7 @@ catalog! {
     }
     UncommittedWritesDropped, UNCOMMITTED_WRITES_DROPPED = "uncommitted-writes-dropped", Data, Info {
         text: "An isolated active node had changes that never reached a quorum.",
-        advice: "Check the named files if their [class](semantics.md#classes) acknowledges writes early. This \
+        advice: "Check the named files if their [class](configuration.md#classes) acknowledges writes early. This \
             ends after a day, or with `holdfast clear`.",
     }
     CorruptionRepaired, CORRUPTION_REPAIRED = "corruption-repaired", Data, Info {
@@ -300,7 +300,7 @@ catalog! {
         text: "The replicas' digests do not match.",
         advice: "`holdfast check` shows where, and `holdfast check --repair` repairs it. If the check finds nothing, \
             run `holdfast scrub` on each node. A divergent node becomes active only if no other is better. See \
-            [Divergent replica](#divergent-replica).",
+            [Divergent replica](troubleshooting.md#divergent-replica).",
         findings: {
             Divergent = 9: Doubtful, STANDBY, [RefusesForce, OfReplica], "its replica differs from the other two";
         }
@@ -312,33 +312,33 @@ catalog! {
     StoreChanged, STORE_CHANGED = "store-changed", Data, Alarm {
         text: "A node returned with a different store.",
         advice: "A new disk is resynced automatically. Otherwise fix `store.path` or mount the volume. See also [Two \
-            sides have different data](#two-sides-have-different-data).",
+            sides have different data](troubleshooting.md#two-sides-have-different-data).",
         marks: [AboutPeer, Degrading],
         hides: [NoLeader, ReplicationLag, ReplicationStalled, UncleanShutdown],
     }
     StoreEmpty, STORE_EMPTY = "store-empty", Data, Alarm {
         text: "The node has lost its store, and reaches no quorum that has the data.",
         advice: "Check `store.path` and its volume, and start the nodes that have the data. If only one has, see [Two \
-            nodes are lost](#two-nodes-are-lost). If none has, run `holdfast recover --empty`.",
+            nodes are lost](troubleshooting.md#two-nodes-are-lost). If none has, run `holdfast recover --empty`.",
     }
     HistoryConflict, HISTORY_CONFLICT = "history-conflict", Data, Alarm {
         text: "A node has changes that another lacks and that may have been acknowledged, for example after machines were restored from backups.",
         advice: "Nothing is overwritten. Save the data of the node that is left out with `holdfast export`, and decide \
-            which side is correct. See [Two sides have different data](#two-sides-have-different-data).",
+            which side is correct. See [Two sides have different data](troubleshooting.md#two-sides-have-different-data).",
         marks: [LeftOut],
     }
     StoreObsolete, STORE_OBSOLETE = "store-obsolete", Data, Alarm {
         text: "Another side has continued without this node's data, after a forced recovery.",
         advice: "This store can never rejoin, and emptying it destroys the writes that only it has. Stop the node and \
             save them with `holdfast export`. Empty the store only then, and only if another node is active and has the \
-            right data. See [Two sides have different data](#two-sides-have-different-data).",
+            right data. See [Two sides have different data](troubleshooting.md#two-sides-have-different-data).",
         marks: [LeftOut],
         hides: [NodeHalted, NoLeader, StoreChanged],
     }
     StrandedWrites, STRANDED_WRITES = "stranded-writes", Data, Alarm {
         text: "A node on the side that has lost has acknowledged writes that the serving side lacks.",
         advice: "Emptying or replacing its store destroys them. Stop the node and save them with `holdfast export --out \
-            DIR` first. See [Two sides have different data](#two-sides-have-different-data).",
+            DIR` first. See [Two sides have different data](troubleshooting.md#two-sides-have-different-data).",
         marks: [AboutPeer],
     }
     SnapshotEnded, SNAPSHOT_ENDED = "snapshot-ended", Data, Info {
@@ -358,19 +358,19 @@ catalog! {
             backup expect` changes the limit.",
     }
     BackupCheckFailed, BACKUP_CHECK_FAILED = "backup-check-failed", Data, Alarm {
-        text: "The daily [check](backup-rules.md#the-daily-check) failed twice in a row. Later backups may need the damaged \
+        text: "The daily [check](backup.md#the-daily-check) failed twice in a row. Later backups may need the damaged \
             data too, so only a check that passes ends this.",
         advice: "Run `holdfast backup check`. If it finds damage, run `holdfast backup setup NEW_REPOSITORY` with an empty \
             one, and keep the old one for its earlier backups.",
     }
     BackupPruneFailed, BACKUP_PRUNE_FAILED = "backup-prune-failed", Data, Alarm {
-        text: "[Expired backups](backup-rules.md#which-backups-are-removed) stay in the repository. The job tries again \
+        text: "[Expired backups](backup.md#which-backups-are-removed) stay in the repository. The job tries again \
             every hour.",
         advice: "Run `holdfast backup run`, and fix what it reports. The lock of a dead node expires after 30 minutes. If \
             the repository is damaged, run `holdfast backup setup NEW_REPOSITORY`.",
     }
     BackupPartial, BACKUP_PARTIAL = "backup-partial", Data, Alarm {
-        text: "The last backup can be restored, but lacks [very long paths](backup-rules.md#very-long-paths), the legal \
+        text: "The last backup can be restored, but lacks [very long paths](backup.md#very-long-paths), the legal \
             holds or the server's settings.",
         advice: "Fix what the message names, and run `holdfast backup run`.",
     }
@@ -389,7 +389,7 @@ catalog! {
     ServingAlone, SERVING_ALONE = "serving-alone", Data, Alarm {
         text: "The node serves without a quorum. Its disk has the only copy of the data.",
         advice: "Keep the lost nodes off. Add a machine with `holdfast node replace NAME --ca DIR`, and the quorum \
-            returns automatically. See [Two nodes are lost](#two-nodes-are-lost).",
+            returns automatically. See [Two nodes are lost](troubleshooting.md#two-nodes-are-lost).",
     }
     RecoveryConflict, RECOVERY_CONFLICT = "recovery-conflict", Data, Alarm {
         text: "A node that was told to serve alone reaches a node with other data, and neither side has won yet.",
@@ -400,7 +400,7 @@ catalog! {
         text: "A recovered node waits for its first peer, or a new node waits for the one that served alone.",
         advice: "Service resumes when one peer has been resynced. Add a machine with `holdfast node replace NAME --ca \
             DIR`, or start a lost node that still has its configuration with an empty store. See [Two nodes are \
-            lost](#two-nodes-are-lost).",
+            lost](troubleshooting.md#two-nodes-are-lost).",
         findings: {
             Joining = 38: Unable, STANDBY, [NoQuorum], "it is still joining after `holdfast recover --alone`";
         }
@@ -514,13 +514,13 @@ catalog! {
         advice: "If it lasts, read `journalctl -u vip-agent` and fix the reported cause.",
     }
     VipAcquireFailed, VIP_ACQUIRE_FAILED = "vip-acquire-failed", Vip, Alarm {
-        text: "The [`acquire` command](vip.md#addresses-that-an-api-moves) failed or timed out, so phones may not \
+        text: "The [`acquire` command](networks.md#addresses-that-an-api-moves) failed or timed out, so phones may not \
             reach the VIP. A standby takes over after the last attempt.",
         advice: "Fix the reported cause, then run `holdfast clear`.",
     }
     VipElsewhere, VIP_ELSEWHERE = "vip-elsewhere", Vip, Alarm {
         text: "The VIP's `check` command fails, so its traffic may go to another machine. With a quorum, the active node \
-            [repeats `acquire`](vip.md#when-the-address-has-gone-elsewhere).",
+            [repeats `acquire`](networks.md#when-the-address-has-gone-elsewhere).",
         advice: "Find out where the address is assigned, and what has moved it.",
     }
     VipReleaseFailed, VIP_RELEASE_FAILED = "vip-release-failed", Vip, Alarm {
@@ -532,15 +532,15 @@ catalog! {
         advice: "Fix the reported cause.",
     }
     VipSourceDiffers, VIP_SOURCE_DIFFERS = "vip-source-differs", Vip, Alarm {
-        text: "A route cannot be given the VIP as its source, in another table than the main one or beyond the [limit](pressure.md#the-kernel). Nothing moves.",
+        text: "A route cannot be given the VIP as its source, in another table than the main one or beyond the [limit](failover.md#the-kernel). Nothing moves.",
         advice: "Check the routes with `ip route show table all`.",
     }
     KernelQueryFailed, KERNEL_QUERY_FAILED = "kernel-query-failed", Vip, Alarm {
-        text: "The kernel was too slow for a query or refused a network check, so its result is [unknown](pressure.md#the-kernel). Nothing moves for that.",
+        text: "The kernel was too slow for a query or refused a network check, so its result is [unknown](failover.md#the-kernel). Nothing moves for that.",
         advice: "Look for the cause in `journalctl -k`. If the conntrack table is full, raise `net.netfilter.nf_conntrack_max`.",
     }
     VipInUse, VIP_IN_USE = "vip-in-use", Vip, Alarm {
-        text: "Another host answers for a [new VIP](vip.md#a-new-vip), or another PBX has had the VIP, so the cluster does not add it.",
+        text: "Another host answers for a [new VIP](networks.md#a-new-vip), or another PBX has had the VIP, so the cluster does not add it.",
         advice: "If that host is the PBX in use, shut these nodes down. Otherwise remove the address from it, or correct \
             the VIP. If the other PBX is gone for good, or the network answers for absent hosts, run \
             `holdfast vip take`.",
@@ -566,7 +566,7 @@ catalog! {
         marks: [NoVipOutage, NoObjection],
     }
     UnitFailed, UNIT_FAILED = "unit-failed", Pbx, Outage {
-        text: "[Restarts](units.md) did not help. A critical unit causes a failover if a standby is better.",
+        text: "[Restarts](failover.md#when-the-pbx-is-restarted) did not help. A critical unit causes a failover if a standby is better.",
         advice: "Read the unit's log, fix the cause and run `holdfast clear`.",
         findings: {
             PbxFailed = 13: Failed, SECOND, [], "the PBX failed on it, and restarts did not help";
@@ -648,14 +648,14 @@ catalog! {
         advice: "Find the program with `ss -lntup` on that node, then stop and disable it or give it another port.",
     }
     PortMissing, PORT_MISSING = "port-missing", Pbx, Alarm {
-        text: "The PBX does not listen on a [TCP port](local-files.md#ports-after-a-move) on which it listened before it \
+        text: "The PBX does not listen on a [TCP port](upgrades.md#ports-after-a-move) on which it listened before it \
             moved.",
         advice: "Read the PBX's log. It may lack a certificate or an address on this server; `holdfast doctor` names \
             the files that are not replicated. If the port was closed on purpose, run `holdfast clear`.",
         marks: [NoObjection],
     }
     ServerDiffers, SERVER_DIFFERS = "server-differs", Host, Alarm {
-        text: "A server has [other settings](local-files.md#settings-of-the-server) than the one on which the PBX has \
+        text: "A server has [other settings](upgrades.md#settings-of-the-server) than the one on which the PBX has \
             run, such as another time zone. It still counts as ready.",
         advice: "Change the setting that the message names, or accept the difference with `holdfast clear`.",
         marks: [OfServer],
@@ -717,17 +717,17 @@ catalog! {
         }
     }
     UnitOverloaded, UNIT_OVERLOADED = "unit-overloaded", Pbx, Alarm {
-        text: "A unit answers 503, or fails a probe while it has calls. Its [restart waits](pressure.md#a-busy-pbx), because that would end the calls.",
+        text: "A unit answers 503, or fails a probe while it has calls. Its [restart waits](failover.md#a-busy-pbx), because that would end the calls.",
         advice: "Look for the cause of the load. `holdfast pbx restart` restarts the PBX now, and ends its calls.",
         marks: [ExplainsUnit],
     }
     UnitProbeRefused, UNIT_PROBE_REFUSED = "unit-probe-refused", Pbx, Alarm {
-        text: "The kernel has refused a unit's probe, so its result is [unknown](pressure.md#the-kernel). The unit is not restarted.",
+        text: "The kernel has refused a unit's probe, so its result is [unknown](failover.md#the-kernel). The unit is not restarted.",
         advice: "Check the firewall's output rules and `journalctl -k`. If the conntrack table is full, raise `net.netfilter.nf_conntrack_max`.",
         marks: [ExplainsUnit],
     }
     DnsSilent, DNS_SILENT = "dns-silent", Pbx, Alarm {
-        text: "A start is slow, and the name servers do not answer. If that is so for all nodes, it gets [up to 15 minutes](pressure.md#slow-starts).",
+        text: "A start is slow, and the name servers do not answer. If that is so for all nodes, it gets [up to 15 minutes](units.md#slow-starts).",
         advice: "Repair DNS, or name a server that answers in /etc/resolv.conf. Another restart would only begin the wait again.",
     }
     UnitCheckSlow, UNIT_CHECK_SLOW = "unit-check-slow", Pbx, Alarm {
@@ -741,7 +741,7 @@ catalog! {
         marks: [NoObjection],
     }
     UnitLocalData, UNIT_LOCAL_DATA = "unit-local-data", Pbx, Alarm {
-        text: "A unit writes to a directory or volume that is [not replicated](local-files.md#data-that-is-not-replicated), \
+        text: "A unit writes to a directory or volume that is [not replicated](upgrades.md#data-that-is-not-replicated), \
             and that a failover leaves behind.",
         advice: "Take it in with `holdfast migrate --add DIR` on that node, or move it below the mount. If it is shared or \
             dispensable, add it to the unit's `local_data`.",
@@ -753,12 +753,12 @@ catalog! {
         marks: [NoObjection],
     }
     StaleDirectoryInUse, STALE_DIRECTORY_IN_USE = "stale-directory-in-use", Host, Alarm {
-        text: "A program on the active node [still uses](local-files.md#programs-that-miss-the-replicated-data) a local \
+        text: "A program on the active node [still uses](upgrades.md#programs-that-miss-the-replicated-data) a local \
             directory or a mount that has ended, instead of the replicated data.",
         advice: "Restart that program. In a shell, run `cd \"$PWD\"`.",
     }
     LocalFilesChanged, LOCAL_FILES_CHANGED = "local-files-changed", Host, Alarm {
-        text: "Files were [changed in a node's local directory](local-files.md#changes-in-a-local-directory), where the PBX \
+        text: "Files were [changed in a node's local directory](upgrades.md#changes-in-a-local-directory), where the PBX \
             does not see them.",
         advice: "Run `holdfast pbx local` to see the differences, and then with `--copy` or `--dismiss`.",
     }
@@ -879,7 +879,7 @@ catalog! {
         advice: "Fix what the message names. `holdfast recordings retention` shows what is due, and asks for a confirmation.",
     }
     DeletionUnconfirmed, DELETION_UNCONFIRMED = "deletion-unconfirmed", Host, Alarm {
-        text: "The active node's file has a rule that deletes more than was [confirmed](recording-rules.md#confirmed-rules).",
+        text: "The active node's file has a rule that deletes more than was [confirmed](recordings.md#confirmed-rules).",
         advice: "Undo the edit, or confirm it with `holdfast config apply` on that node.",
     }
     RecordingsMisdated, RECORDINGS_MISDATED = "recordings-misdated", Host, Info {
@@ -923,7 +923,7 @@ catalog! {
         advice: "Remove the address from that file. Keep the gateway and the node's own address.",
     }
     Fail2banUnprepared, FAIL2BAN_UNPREPARED = "fail2ban-unprepared", Host, Alarm {
-        text: "[fail2ban](vip.md#fail2ban) could ban a node or the VIP, or would not start on a standby.",
+        text: "[fail2ban](networks.md#fail2ban) could ban a node or the VIP, or would not start on a standby.",
         advice: "Run `holdfast node prepare` on that node.",
     }
     Fail2banNotGuarding, FAIL2BAN_NOT_GUARDING = "fail2ban-not-guarding", Host, Alarm {

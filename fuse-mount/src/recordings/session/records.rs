@@ -1,4 +1,4 @@
-//! Reads and changes what the replicated metadata says about recordings. `docs/formats.md` lists the keys.
+//! Reads and changes what the replicated metadata says about recordings. `docs/internals/formats.md` lists the keys.
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;

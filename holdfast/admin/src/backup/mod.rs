@@ -2,7 +2,7 @@
 //!
 //! A *backup* is what restic calls a snapshot. A *snapshot* here is always Holdfast's read-only view of its file
 //! system, from which a backup is made. A backup's host is the cluster's name, and its files are below `/backup`.
-//! `docs/formats.md` lists its tags.
+//! `docs/internals/formats.md` lists its tags.
 
 pub(crate) mod checksums;
 pub(crate) mod deleted;

@@ -22,7 +22,7 @@ use serde::{Deserialize, Deserializer, de};
 use crate::clock::Clock;
 use crate::escape;
 
-// The tags of a backup, or their prefixes. `docs/formats.md` explains them.
+// The tags of a backup, or their prefixes. `docs/internals/formats.md` explains them.
 pub(super) const COMPLETE: &str = "complete";
 pub(super) const INCOMPLETE: &str = "incomplete";
 pub(super) const FILE_SYSTEM: &str = "filesystem=";

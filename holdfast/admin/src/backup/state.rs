@@ -1,7 +1,7 @@
 //! Reads and writes the backup job's records in the register, and takes turns with the other nodes.
 //!
-//! The *register* has the values that the nodes share outside the log (docs/adr/0039-the-register.md). A *turn* is a
-//! claim on a job that the daemon holds for this process, so that no other node runs the job meanwhile.
+//! The *register* has the values that the nodes share outside the log (docs/internals/adr/0039-the-register.md). A
+//! *turn* is a claim on a job that the daemon holds for this process, so that no other node runs the job meanwhile.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};

@@ -2,7 +2,7 @@
 //!
 //! A check returns a `State`. `State::Failed` ends a wait at once. The runner keeps polling after `State::Starting`,
 //! `State::Stalled` or an error. An *order* is an instruction that stays in force on all nodes, such as a stop of the
-//! PBX or a drain. The nodes share the orders in the *register*; see docs/glossary.md.
+//! PBX or a drain. The nodes share the orders in the *register*; see docs/internals/glossary.md.
 
 use std::time::Duration;
 

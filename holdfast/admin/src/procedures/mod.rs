@@ -4,7 +4,7 @@
 //! A procedure is a command that works through a stored list of steps, which `crate::runner` runs. Each procedure's
 //! module lists its steps, and has the checks and actions that only it needs. `cluster` has the shared checks and
 //! actions, and `live` connects them all to the runner. `session` holds a procedure's lock, and `record` stores its
-//! progress. See docs/procedures.md.
+//! progress. See docs/operations.md#procedures.
 
 pub mod backups;
 mod cluster;

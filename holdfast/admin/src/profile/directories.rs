@@ -1,7 +1,7 @@
 //! Runs a profile's `directories_command`, which finds the PBX's directories and files, and parses its output.
 //!
 //! Each line has a word, a space and an absolute path. The word is `file`, `local`, or the class of a directory to
-//! replicate. See docs/profiles.md.
+//! replicate. See docs/units.md#write-a-profile.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,6 @@
 //! Loads profiles. A profile is a directory that describes one kind of PBX: `profile.toml` has its settings, and
-//! `units.toml` its `[[unit]]` tables. docs/profiles.md has the format. Nothing here knows a particular PBX.
+//! `units.toml` its `[[unit]]` tables. docs/units.md#write-a-profile has the format. Nothing here knows a particular
+//! PBX.
 //!
 //! A profile may extend a built-in one, so a `Profile` is a list of *layers*, one for each directory. Units and files
 //! are templates with placeholders such as `{vip}`, which the caller's `fill` function replaces.
@@ -27,7 +28,7 @@ pub use self::dependencies::CERTBOT;
 pub use self::directories::Directories;
 use crate::{escape, words};
 
-/// The keys of profile.toml, which docs/profiles.md describes.
+/// The keys of profile.toml, which docs/units.md#write-a-profile describes.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Description {
@@ -226,7 +227,7 @@ impl Profile {
         if let Some(path) = this.value(|description| &description.recognised_by) {
             ensure!(
                 exists(path),
-                "{} does not exist, so this server lacks the PBX of the profile {}. For another layout, see docs/profiles.md",
+                "{} does not exist, so this server lacks the PBX of the profile {}. For another layout, see docs/units.md#write-a-profile",
                 escape::path(path),
                 this.name()
             );

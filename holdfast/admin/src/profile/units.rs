@@ -46,7 +46,7 @@ pub(crate) fn find_service(patterns: &[&str]) -> Result<Option<String>> {
             }
             ensure!(
                 used.len() < 2,
-                "{} all match the profile's {pattern}. Stop those that the PBX does not use, or name the service in a profile of your own; see docs/profiles.md",
+                "{} all match the profile's {pattern}. Stop those that the PBX does not use, or name the service in a profile of your own; see docs/units.md#write-a-profile",
                 words::list(&used)
             );
             if let Some(name) = used.pop() {

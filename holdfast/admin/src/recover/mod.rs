@@ -2,7 +2,7 @@
 //!
 //! It explains what may be missing, asks the operator, and makes this node's replica the beginning of a new *history*,
 //! which is the identity of a file system. The other nodes' old stores are refused from then on. See
-//! docs/adr/0015-recovery-of-the-last.md.
+//! docs/internals/adr/0015-recovery-of-the-last.md.
 
 mod alone;
 mod empty;

@@ -1,5 +1,5 @@
 //! Runs a procedure: a command such as `holdfast migrate` that works through a stored list of steps, so that a later
-//! process can complete or undo it. docs/procedures.md has the rules as the operator sees them.
+//! process can complete or undo it. docs/operations.md#procedures has the rules as the operator sees them.
 //!
 //! - A step's *guards* are checks that must hold before its actions run. A guard that does not hold is an *obstacle*.
 //! - A step's *evidence* is a check that shows that its actions have had their effect.

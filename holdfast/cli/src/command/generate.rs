@@ -31,7 +31,7 @@ pub struct Generate {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Kind {
-    /// The page cli.md
+    /// The page cli.md, and the list in problems.md
     Reference,
     /// One man page for each command
     Man,
@@ -51,7 +51,7 @@ fn write(what: Kind, directory: &Path) -> std::io::Result<()> {
     match what {
         Kind::Reference => {
             fs::write(directory.join("cli.md"), reference())?;
-            let page = directory.join("troubleshooting.md");
+            let page = directory.join("problems.md");
             if page.exists()
                 && let Some(text) = holdfast_daemon::report::catalog::with_problem_list(&fs::read_to_string(&page)?)
             {

@@ -65,7 +65,7 @@ pub(super) fn invalid(error: anyhow::Error) -> Error {
     Error::Plan {
         key: "--profile".into(),
         problem: describe(&error),
-        right: "see docs/profiles.md".into(),
+        right: "see docs/units.md#write-a-profile".into(),
     }
 }
 

@@ -66,6 +66,13 @@ const WITHDRAWN: &[(&[&str], &str)] = &[
     (&["the runbook"], "the name of a page"),
 ];
 
+/// The code's words for a problem. They may appear in the internals, but not where a user reads them.
+const INTERNAL_WORDS: [&str; 4] = ["alarm", "alarms", "a finding", "findings"];
+
+const MANUAL_WORDS_MAX: usize = 35_000;
+/// The pages that do not count against `MANUAL_WORDS_MAX`.
+const REFERENCES: [&str; 5] = ["cli.md", "configuration.md", "problems.md", "releases.md", "status.md"];
+
 fn root() -> PathBuf {
     fs::canonicalize("../..").unwrap()
 }
@@ -92,10 +99,17 @@ fn files_below(directory: &Path, extensions: &[&str]) -> Vec<PathBuf> {
 
 fn pages() -> Vec<PathBuf> {
     [
-        vec![root().join("README.md")],
+        vec![root().join("README.md"), root().join("CONTRIBUTING.md")],
         files_below(&root().join("docs"), &["md"]),
     ]
     .concat()
+}
+
+/// Returns the README and the pages directly in `docs/`, which are written for administrators.
+fn user_pages() -> Vec<PathBuf> {
+    let mut pages = pages();
+    pages.retain(|page| page.parent() == Some(&root().join("docs")) || *page == root().join("README.md"));
+    pages
 }
 
 fn parse(markdown: &str) -> Parser<'_> {
@@ -232,8 +246,9 @@ fn messages() -> Vec<(PathBuf, String)> {
     messages
 }
 
-/// Released identifiers are exempt: names in `code`, `{placeholders}`, "keys", snake_case and paths.
-fn withdrawn_words(text: &str) -> Vec<String> {
+/// Returns the words of a text in lower case, each between two spaces. It leaves out released identifiers: names in
+/// `code`, `{placeholders}`, "keys", snake_case and paths.
+fn prose(text: &str) -> String {
     let mut prose = String::new();
     for token in text.split_whitespace() {
         let bare = token.trim_matches(['(', ')', ',', '.', ':', ';']);
@@ -249,7 +264,11 @@ fn withdrawn_words(text: &str) -> Vec<String> {
             }
         }
     }
-    prose.push(' ');
+    prose + " "
+}
+
+fn withdrawn_words(text: &str) -> Vec<String> {
+    let prose = prose(text);
     let mut found = Vec::new();
     for (words, synonym) in WITHDRAWN {
         let used = words.iter().filter(|word| prose.contains(&format!(" {word} ")));
@@ -369,8 +388,46 @@ fn every_page_and_section_that_a_message_cites_exists() {
 }
 
 #[test]
+fn every_page_and_section_that_a_released_message_cites_exists() {
+    let links = include_str!("released-links.txt").lines();
+    let broken: Vec<String> = links
+        .filter(|link| !link.starts_with('#') && is_broken(&root().join("README.md"), link))
+        .map(|link| format!("{link} does not exist; keep that heading, with a link to where its text is"))
+        .collect();
+    assert_none(&broken);
+}
+
+#[test]
+fn the_users_manual_stays_within_its_limit() {
+    let is_reference = |page: &PathBuf| REFERENCES.iter().any(|name| page.ends_with(name));
+    let words: usize = user_pages()
+        .iter()
+        .filter(|page| !is_reference(page))
+        .map(|page| read(page).split_whitespace().count())
+        .sum();
+    assert!(
+        words <= MANUAL_WORDS_MAX,
+        "the user's manual has {words} words, and may have {MANUAL_WORDS_MAX}; see \"Edit the manual\" in CONTRIBUTING.md"
+    );
+}
+
+#[test]
+fn users_read_of_problems_and_not_of_alarms() {
+    let pages = user_pages().into_iter().map(|page| (page.clone(), read(&page)));
+    let mut findings = Vec::new();
+    for (path, text) in pages.chain(messages()) {
+        let prose = prose(&text);
+        let used = INTERNAL_WORDS
+            .iter()
+            .filter(|word| prose.contains(&format!(" {word} ")));
+        findings.extend(used.map(|word| format!("{}: \"{word}\" (write \"problem\")", path.display())));
+    }
+    assert_none(&findings);
+}
+
+#[test]
 fn every_file_and_function_in_the_reading_order_exists() {
-    let page = read(&root().join("docs/architecture.md"));
+    let page = read(&root().join("docs/internals/architecture.md"));
     let (_, from_section) = page.split_once("\n## Reading order\n").unwrap();
     let rows = table_rows(from_section.split("\n## ").next().unwrap());
     assert!(rows.len() > 100, "the scan found only {} rows", rows.len());
@@ -393,8 +450,8 @@ fn every_file_and_function_in_the_reading_order_exists() {
 }
 
 #[test]
-fn every_problem_id_has_a_troubleshooting_entry() {
-    let page = read(&root().join("docs/troubleshooting.md"));
+fn every_problem_id_has_an_entry() {
+    let page = read(&root().join("docs/problems.md"));
     let is_entry = |line: &&str| line.starts_with(['#', '|']);
     let titles: Vec<&str> = page
         .lines()

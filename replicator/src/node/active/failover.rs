@@ -2,7 +2,7 @@
 //! passes the leadership on, or moves the role to a standby. This module also withdraws a node from the cluster.
 //!
 //! `findings` collects the facts for that decision. A *finding* is one fault or drawback of a node, and the worst one
-//! determines the node's *grade*. A lower grade is better. docs/placement.md has the rules.
+//! determines the node's *grade*. A lower grade is better. docs/internals/placement.md has the rules.
 
 use crate::node::role::Role;
 use crate::node::{Node, SwitchoverError};

@@ -1,4 +1,4 @@
-//! Holds the active role through a stall of the disks that no switchover could cure (docs/adr/0038-hold.md).
+//! Holds the active role through a stall of the disks that no switchover could cure (docs/internals/adr/0038-hold.md).
 //!
 //! During a *hold* the role is suspended: requests wait instead of failing, and the PBX is kept. These rules apply:
 //!

@@ -1,4 +1,5 @@
-//! Decides when the log may write large appends directly to their files (docs/adr/0028-write-large-data-once.md).
+//! Decides when the log may write large appends directly to their files
+//! (docs/internals/adr/0028-write-large-data-once.md).
 //!
 //! The log then has only the checksums of those blocks, and a peer that needs the entries gets the data from the files.
 

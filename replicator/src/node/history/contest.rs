@@ -1,5 +1,5 @@
-//! Decides which side continues when a recovered node meets a node with other data (docs/adr/0044-one-history.md). It
-//! does no I/O.
+//! Decides which side continues when a recovered node meets a node with other data
+//! (docs/internals/adr/0044-one-history.md). It does no I/O.
 //!
 //! A forced recovery begins a new *history* of the file system, and the nodes of one history are a *side*. A *lone
 //! node* serves without a quorum after `holdfast recover --alone`. The loser *yields*, or *stands down*: its store

@@ -1,5 +1,5 @@
 //! Decides whether nodes with empty stores may create a file system, which is called *founding*
-//! (docs/adr/0044-one-history.md).
+//! (docs/internals/adr/0044-one-history.md).
 //!
 //! 1. They do so without a confirmation only if none of them has ever known a file system.
 //! 2. Otherwise an operator must confirm it on one of them. The confirmation is only in that daemon's memory, so it is

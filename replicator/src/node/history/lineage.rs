@@ -1,5 +1,5 @@
 //! Tracks which history this node's store belongs to, when it has served, and how the peers' stores relate to it
-//! (docs/adr/0044-one-history.md).
+//! (docs/internals/adr/0044-one-history.md).
 //!
 //! A *history* identifies a file system. It begins when the file system is created or recovered by force. If a node
 //! then serves alone, the return of the quorum begins the next history. That one keeps the number, and only its *stage*

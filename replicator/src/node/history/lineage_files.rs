@@ -1,5 +1,5 @@
 //! Stores what `Lineage` must know after a restart, even if no peer is reachable: whether this store is obsolete, its
-//! relation with each peer, and when its history has served. docs/formats.md describes the files.
+//! relation with each peer, and when its history has served. docs/internals/formats.md describes the files.
 //!
 //! A file that is lost or corrupt is not an error, because the peers report the same facts again.
 

@@ -1,5 +1,5 @@
 //! Keeps the nodes within one *history* of the file system, and keeps out a peer with other data. A history begins when
-//! the file system is created or recovered by force (docs/adr/0044-one-history.md).
+//! the file system is created or recovered by force (docs/internals/adr/0044-one-history.md).
 //!
 //! These files add methods to `Node`:
 //!

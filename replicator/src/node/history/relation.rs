@@ -1,4 +1,4 @@
-//! Compares this node's store with a peer's (docs/adr/0044-one-history.md). It does no I/O.
+//! Compares this node's store with a peer's (docs/internals/adr/0044-one-history.md). It does no I/O.
 //!
 //! The resulting `Relation` alone decides whether the two nodes may share data. Raft, resyncs, the register (the values
 //! that the nodes share outside the log), the membership, the trust in replicas and the status all follow it.

@@ -1,5 +1,5 @@
-//! Keeps this node within one history of the file system (docs/adr/0044-one-history.md). It connects the node to
-//! `Lineage`, which has the state.
+//! Keeps this node within one history of the file system (docs/internals/adr/0044-one-history.md). It connects the node
+//! to `Lineage`, which has the state.
 //!
 //! - The node reports its *standing*: its stage after a forced recovery, its newest entries and whether it serves.
 //! - It *stands down*, which means that it leaves the cluster, when another history has superseded its own.

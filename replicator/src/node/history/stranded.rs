@@ -1,5 +1,5 @@
 //! Finds *stranded* writes. When two sides with different data meet, these are the writes that only the losing side
-//! has. An operator can save them before its store is emptied (docs/adr/0044-one-history.md).
+//! has. An operator can save them before its store is emptied (docs/internals/adr/0044-one-history.md).
 //!
 //! The search compares the two ancestries, which list the range of entries in each section of a term. Where the
 //! ancestries or the log do not reach back far enough, the store is assumed to have such writes.

@@ -1,5 +1,5 @@
 //! Sequences a write on the FUSE thread that received it, between two rounds of the node
-//! (docs/adr/0040-sequence-on-the-fuse-thread.md).
+//! (docs/internals/adr/0040-sequence-on-the-fuse-thread.md).
 //!
 //! The write takes the same step as any other request. The order, the lease check, the rules for full disks and the
 //! limit on changes that no standby has therefore apply unchanged. Only the round after the write is left out, if that

@@ -13,8 +13,8 @@ use holdfast_proto::control as proto;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The node's state at one moment. Points in time are milliseconds of CLOCK_BOOTTIME, and docs/glossary.md defines the
-/// states of a log entry.
+/// The node's state at one moment. Points in time are milliseconds of CLOCK_BOOTTIME, and docs/internals/glossary.md
+/// defines the states of a log entry.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     /// When the view was built. It is zero before the node's first step.

@@ -1,7 +1,7 @@
 //! Decides when the next checkpoint is due. It uses no clock and no I/O.
 //!
 //! *Redo* is the replay of the log from the last checkpoint after a start. The schedule keeps it short, and frees log
-//! space in time (docs/adr/0024-when-to-checkpoint.md).
+//! space in time (docs/internals/adr/0024-when-to-checkpoint.md).
 
 /// A checkpoint is due when more files than this need a sync.
 const DIRTY_FILES_MAX: usize = 4096;

@@ -1,5 +1,5 @@
 //! Limits the rate at which the leader reads old entries from disk for a peer that is catching up
-//! (docs/adr/0020-catching-up.md).
+//! (docs/internals/adr/0020-catching-up.md).
 //!
 //! While changes are committed without that peer, they take priority. Otherwise the cluster is idle or waits for the
 //! peer, which then gets entries at full speed.

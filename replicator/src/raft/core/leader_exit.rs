@@ -1,5 +1,5 @@
 //! Elects a successor at once when the leader's vip-agent reports that the leader's daemon has exited
-//! (docs/adr/0033-a-crashed-daemon.md).
+//! (docs/internals/adr/0033-a-crashed-daemon.md).
 //!
 //! A lease ends with the process that holds it, so the followers may drop their promise not to vote, which protected
 //! that lease. The agent's notice names one term of one start of the daemon. It can therefore arrive late or twice, but

@@ -1,7 +1,7 @@
 //! Lets the same leader continue after an outage in which no node could be elected, so that its PBX keeps running.
 //!
 //! After an isolation, a standby gives its last leader a *head start*: for a short time it elects no other node. See
-//! docs/adr/0034-short-outages.md, and the header of `raft::core` for "promise" and "hold".
+//! docs/internals/adr/0034-short-outages.md, and the header of `raft::core` for "promise" and "hold".
 
 use super::{Core, STATE_EVERY_MS};
 use crate::raft::memory_log::OldEntries;

@@ -1,5 +1,5 @@
-//! Read-only queries of the core. Plain numbers are log indexes, terms or Raft ids. docs/glossary.md defines the states
-//! of an entry: received, durable, committed and applied.
+//! Read-only queries of the core. Plain numbers are log indexes, terms or Raft ids. docs/internals/glossary.md defines
+//! the states of an entry: received, durable, committed and applied.
 
 use super::{Core, Peer};
 use crate::raft::memory_log::OldEntries;

@@ -1,5 +1,5 @@
-//! Lets the winner of an election pass the leadership on before it serves (docs/adr/0042-priorities.md). This is called
-//! a *relay*. "Role" means the active role here, not the Raft role.
+//! Lets the winner of an election pass the leadership on before it serves (docs/internals/adr/0042-priorities.md). This
+//! is called a *relay*. "Role" means the active role here, not the Raft role.
 //!
 //! A lease under which no node was active has no VIP behind it. The successor therefore waits only for what remains of
 //! the winner's own wait for the previous VIP, and not for another lease as after other transfers.

@@ -4,7 +4,7 @@
 //! before. It cannot know that, but it has lost its connections to the nodes that have the original entries. The leader
 //! therefore begins a new section, with an empty entry, whenever a connection opens or closes or its lease expires. The
 //! original log has no such entry at that index. The nodes see this when they compare their ancestries, which record
-//! the range of each section (docs/adr/0044-one-history.md).
+//! the range of each section (docs/internals/adr/0044-one-history.md).
 
 use super::Core;
 use crate::raft::memory_log::OldEntries;

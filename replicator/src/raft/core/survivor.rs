@@ -1,4 +1,5 @@
-//! Lets the last node commit without a quorum after `holdfast recover --alone` (docs/adr/0043-serving-alone.md).
+//! Lets the last node commit without a quorum after `holdfast recover --alone`
+//! (docs/internals/adr/0043-serving-alone.md).
 //!
 //! That node is the *survivor*. The command leaves a *recovery mark* in its store, and a record in its metadata that
 //! names it. The comments below refer to these rules by number:

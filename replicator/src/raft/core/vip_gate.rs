@@ -1,4 +1,4 @@
-//! Decides whether a new leader may skip the wait for the previous VIP (docs/adr/0030-vip-gate.md).
+//! Decides whether a new leader may skip the wait for the previous VIP (docs/internals/adr/0030-vip-gate.md).
 //!
 //! A gate is a packet filter with which a node's kernel silences the VIP when the lease ends. Every heartbeat states
 //! whether the lease that follows from it will be used only behind a gate. Both nodes that take part in any other lease

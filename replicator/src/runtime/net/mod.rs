@@ -88,5 +88,5 @@ fn handshake(hello: Hello) -> PeerEvent {
 }
 
 /// The replication protocol version of every release. It must not change: a new kind of message raises the feature
-/// level in the handshake instead. See docs/adr/0016-versions.md.
+/// level in the handshake instead. See docs/internals/adr/0016-versions.md.
 pub const PROTOCOL: u32 = 2;

@@ -1,5 +1,6 @@
 //! The log bypass, which saves the disk from writing large appends twice. The whole blocks of such an append are
-//! written directly to the data file, and the log stores only their checksums (docs/adr/0028-write-large-data-once.md).
+//! written directly to the data file, and the log stores only their checksums
+//! (docs/internals/adr/0028-write-large-data-once.md).
 //!
 //! Each node's log decides independently which writes bypass it. Entries are complete in memory and on the network, and
 //! a reader of the log restores the blocks from the data file. Four rules keep this safe:

@@ -1,4 +1,4 @@
-//! The data of the log record for an entry with bypassed blocks (docs/formats.md, *Bypass entries*):
+//! The data of the log record for an entry with bypassed blocks (docs/internals/formats.md, *Bypass entries*):
 //!
 //! | bytes | field |
 //! |---|---|

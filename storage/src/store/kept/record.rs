@@ -1,4 +1,4 @@
-//! The `kept-state` file, which says what the kept state is. docs/formats.md describes it.
+//! The `kept-state` file, which says what the kept state is. docs/internals/formats.md describes it.
 
 use crate::disk::Disk;
 use crate::disk::state_file::{self, Contents};

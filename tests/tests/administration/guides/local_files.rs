@@ -1,4 +1,4 @@
-//! Status says what is not replicated, and the commands of docs/local-files.md settle it.
+//! Status says what is not replicated, and the commands of docs/upgrades.md settle it.
 
 use super::ordinary::wait_ok;
 use super::*;
@@ -31,7 +31,7 @@ fn what_is_not_replicated_is_reported_until_it_is_taken_in() {
     );
     assert!(migrated.contains("/srv/faxes/queue (sh)"));
     wait_output(n1, STATUS, "not replicated, such as /srv/faxes/queue");
-    let [add] = blocks("local-files", "Data that is not replicated");
+    let [add] = blocks("upgrades", "Data that is not replicated");
     sh(
         n1,
         &format!("echo fax >/srv/faxes/1; {add} --yes; {add} | grep 'Nothing was changed'"),

@@ -83,9 +83,9 @@ fn the_readme_leads_from_one_server_to_a_passed_drill_and_back() {
     }
     install_portsip(n1);
     wait_phone(&machines);
-    let [_, readme] = blocks("../README", "Install");
+    let [readme] = blocks("../README", "Install");
     let commands = Vec::from_iter(readme.lines().map(|line| line.split(" #").next().unwrap().trim()));
-    let [setup, _, migrate, drill, _, leave] = commands[..] else {
+    let [_, setup, _, migrate, drill, leave] = commands[..] else {
         panic!("{commands:?}")
     };
 

@@ -1,4 +1,4 @@
-//! Replays the transcript in docs/quick-start.md with a real Asterisk.
+//! Replays the transcript in docs/install.md with a real Asterisk.
 
 use super::*;
 
@@ -58,7 +58,7 @@ fn rows_on_screen(output: &str) -> usize {
 }
 
 fn transcript() -> Vec<Step> {
-    let page = fs::read_to_string("../docs/quick-start.md").unwrap();
+    let page = fs::read_to_string("../docs/install.md").unwrap();
     let blocks = page.split("```console\n").skip(1);
     let mut steps: Vec<Step> = Vec::new();
     for line in blocks.flat_map(|block| block.split("```").next().unwrap().lines()) {

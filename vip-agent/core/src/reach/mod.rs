@@ -6,7 +6,7 @@
 //!
 //! Each node runs its checks and publishes their states in a `ReachReport`, which the daemons pass to the peers. A
 //! *probe* here is one of a unit's health probes. The active node sends it locally, and the standbys send it to the VIP
-//! from outside, which makes them its *witnesses*. A *run* is one unbroken series of local passes. docs/vip.md,
+//! from outside, which makes them its *witnesses*. A *run* is one unbroken series of local passes. docs/networks.md,
 //! "Reachability", describes the checks for the operator.
 
 mod audience;

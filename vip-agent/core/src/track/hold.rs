@@ -1,5 +1,5 @@
 //! Freezes a unit during a *hold*: the time after the grace period in which a node without a lease waits for the quorum
-//! to return (docs/adr/0038-hold.md).
+//! to return (docs/internals/adr/0038-hold.md).
 //!
 //! 1. A unit that is starting or healthy is frozen. Any other is killed, and so is one that cannot be frozen or thawed.
 //! 2. A frozen unit is thawed only in order to run or to stop gracefully. Both need the lease and the unit's own mount.

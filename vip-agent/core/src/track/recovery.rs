@@ -1,4 +1,4 @@
-//! The restart policy for a unit that should run. docs/units.md has the same rules as a table.
+//! The restart policy for a unit that should run. docs/failover.md explains it to an operator.
 //!
 //! A unit has a fault when it is dead, even during its start, fails `health_failures` checks in a row, or does not
 //! become healthy within its start timeout. It is then restarted at once, up to `restarts` times within the restart

@@ -1,4 +1,4 @@
-//! Makes TCP clients reconnect after a failover (docs/adr/0031-tcp-connections.md).
+//! Makes TCP clients reconnect after a failover (docs/internals/adr/0031-tcp-connections.md).
 //!
 //! While this node serves, it publishes its connections to the daemon, which passes them to the standbys. When it gets
 //! a VIP, it provokes a reset of the connections that its peers had, each as soon as its port listens here. All of this

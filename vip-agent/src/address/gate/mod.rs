@@ -1,4 +1,5 @@
-//! The gate: a packet filter with which the kernel silences the VIPs when the lease ends (docs/adr/0030-vip-gate.md).
+//! The gate: a packet filter with which the kernel silences the VIPs when the lease ends
+//! (docs/internals/adr/0030-vip-gate.md).
 //!
 //! The filter compares the clock with the end of the lease for each packet. It closes without any action of this
 //! process, and stays in place if the process is stopped or killed. Nothing here decides about leases.

@@ -1,5 +1,5 @@
 //! Runs the network checks that the core requests as `Job`s, and reports their results and the node's routes to it as
-//! `Input`s. The core's `reach` module decides what follows from them (docs/vip.md, "Reachability").
+//! `Input`s. The core's `reach` module decides what follows from them (docs/networks.md, "Reachability").
 //!
 //! The work is done on the agent's main runtime, apart from the thread that renews the VIPs.
 

@@ -1,9 +1,9 @@
 //! Shares the state of the cluster between the agent's loop and the units' runners.
 //!
 //! * The *mandate* is the core's summary of what this node's role and the operator's orders allow.
-//! * The *records* are values in the register, which the nodes share outside the log (`docs/adr/0039-the-register.md`).
-//!   An example is the version of a unit's data. The daemon sends them with its facts. A runner's change goes to the
-//!   daemon with every report until the facts confirm it.
+//! * The *records* are values in the register, which the nodes share outside the log
+//!   (`docs/internals/adr/0039-the-register.md`). An example is the version of a unit's data. The daemon sends them
+//!   with its facts. A runner's change goes to the daemon with every report until the facts confirm it.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

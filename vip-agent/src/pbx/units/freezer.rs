@@ -3,7 +3,8 @@
 //! `systemctl freeze` and `docker pause` use the same file, but wait until every task reports that it is frozen. A task
 //! that waits for the mount never does, although it cannot run either, so they would time out.
 //!
-//! The PBX is frozen during a *hold*, while the node waits for its quorum or its disks (`docs/adr/0038-hold.md`).
+//! The PBX is frozen during a *hold*, while the node waits for its quorum or its disks
+//! (`docs/internals/adr/0038-hold.md`).
 
 use crate::error::{Error, Result};
 use std::fs;

@@ -1,5 +1,5 @@
 //! A snapshot of the cluster's records, which is cheap to clone. The records are the values that the nodes share
-//! through the register (`docs/adr/0039-the-register.md`). `Record` lists their keys.
+//! through the register (`docs/internals/adr/0039-the-register.md`). `Record` lists their keys.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Simulates a year of ordinary operation at an Asterisk site. Administration tasks and faults are chosen from a seed,
 //! and the result is judged from outside the cluster.
 //!
-//! `events.toml` lists the events. docs/testing.md describes the four rules that must hold.
+//! `events.toml` lists the events. docs/internals/testing.md describes the four rules that must hold.
 
 mod observer;
 mod plan;

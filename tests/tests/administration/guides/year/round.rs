@@ -1,5 +1,5 @@
 //! Plays one round, which is one event or two overlapping ones. It then follows the advice of `holdfast status`, and
-//! checks the four rules in docs/testing.md.
+//! checks the four rules in docs/internals/testing.md.
 
 use std::collections::BTreeMap;
 use std::sync::{RwLock, mpsc};

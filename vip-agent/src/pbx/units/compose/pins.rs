@@ -1,7 +1,8 @@
 //! The record of the images that belong to the data. Every node starts those, whatever its tags and files say.
 //!
 //! A *pin* is the recorded image of one service. An image is identified by its *content*, which is a hash of its layers
-//! and settings. The nodes share the record through the register (`docs/adr/0039-the-register.md`). These rules apply:
+//! and settings. The nodes share the record through the register (`docs/internals/adr/0039-the-register.md`). These
+//! rules apply:
 //!
 //! 1. The active node records the image that each service runs. Only a start by hand can therefore change it.
 //! 2. A service that does not run follows the running services with the same `image:`, if they all agree.
