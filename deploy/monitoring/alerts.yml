@@ -41,7 +41,7 @@ groups:
         for: 2m
         annotations:
           summary: "Cluster {{ $labels.cluster }} has the problem {{ $labels.id }}{{ if $labels.node }} on {{ $labels.node }}{{ end }}."
-          description: "Run `holdfast status`, or look up {{ $labels.id }} in docs/troubleshooting.md."
+          description: "Run `holdfast status`, or look up {{ $labels.id }} in docs/problems.md."
 
       - alert: HoldfastNoStandby
         expr: max by (cluster) (holdfast_standbys_ready) == 0

@@ -45,7 +45,7 @@ fn the_package_is_lintian_clean_and_complete() {
         "bash-completion/completions/vip-agent",
         "zsh/vendor-completions/_holdfast",
         "fish/vendor_completions.d/holdfast.fish",
-        "holdfast/docs/troubleshooting.md",
+        "holdfast/docs/problems.md",
     ];
     for file in man_pages.chain(others.map(String::from)) {
         assert!(

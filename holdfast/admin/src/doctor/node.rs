@@ -149,7 +149,7 @@ impl Node {
                 report::Severity::Warning => Status::Warning,
                 report::Severity::Critical => Status::Failed,
             };
-            let advice = format!("{} See `{}` in docs/troubleshooting.md.", problem.advice, problem.id);
+            let advice = format!("{} See `{}` in docs/problems.md.", problem.advice, problem.id);
             Some(CLUSTER.finding(status, problem.summary, advice.trim_start()))
         };
         let mut findings: Vec<Finding> = assess(status).problems.into_iter().filter_map(finding).collect();

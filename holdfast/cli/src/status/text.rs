@@ -14,8 +14,8 @@ use super::table;
 use crate::clock::Clock;
 use crate::words;
 
-/// The path at which the package installs the troubleshooting page of the manual.
-const TROUBLESHOOTING: &str = "/usr/share/holdfast/docs/troubleshooting.md";
+/// The path at which the package installs the manual's list of problems.
+const PROBLEMS_PAGE: &str = "/usr/share/holdfast/docs/problems.md";
 
 const GREEN: Style = AnsiColor::Green.on_default();
 const YELLOW: Style = AnsiColor::Yellow.on_default();
@@ -91,7 +91,7 @@ fn problems(page: &mut Page, problems: &[Problem], clock: &Clock) {
         }
     }
     if !faults.is_empty() {
-        page.line("  ", &format!("Look the ids up in {TROUBLESHOOTING}"));
+        page.line("  ", &format!("Look the ids up in {PROBLEMS_PAGE}"));
     }
 }
 
