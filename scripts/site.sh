@@ -7,8 +7,11 @@ cd "$(dirname "$0")/.."
 . scripts/env.sh
 output=${output:-$CARGO_TARGET_DIR/site}
 
-# MkDocs empties its output directory, so that must not hold anything but an earlier site.
-if [[ -e $output && ! -f $output/search/search_index.json && -n $(ls --almost-all -- "$output") ]]; then
+# MkDocs empties its output directory, so that must not hold anything but an earlier site of this manual.
+is_earlier_site() {
+    [[ -f $output/search/search_index.json ]] && grep --quiet --no-messages '<title>Holdfast</title>\|- Holdfast</title>' "$output/index.html"
+}
+if [[ -e $output && -n $(ls --almost-all -- "$output") ]] && ! is_earlier_site; then
     echo "site: $output has other files than an earlier site; name a new or empty directory" >&2
     exit 2
 fi
