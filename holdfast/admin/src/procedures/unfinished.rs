@@ -118,12 +118,16 @@ fn forget(cx: &Context<'_>, session: &Session<'_>, files: &Files) -> Result<()> 
             .map_or_else(|| session.identify().0, |progress| progress.id),
         is_forgotten: true,
     };
+    // Once the record is gone, nothing would show a read-only mount, so this comes first. A failure is reported only
+    // afterwards, because forgetting a procedure is the operator's last resort.
+    let made_writable = if files.name == leave::NAME {
+        leave::allow_writes(cx)
+    } else {
+        Ok(())
+    };
     live::remove(files, end)?;
     session.publish_end(progress.as_ref().map_or(&files.name, |progress| &progress.command));
-    // No order and no problem would show a read-only mount, and the PBX could not start on it.
-    if files.name == leave::NAME {
-        leave::allow_writes(cx)?;
-    }
+    made_writable?;
     cx.say("The procedure is forgotten. Its steps were not undone, and its orders stay; see `holdfast status`.");
     Ok(())
 }
