@@ -13,7 +13,10 @@ use holdfast_tests::clock::{now, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 use rustix::process::Signal;
 
-/// Returns the node's main routing table and its addresses as `ip` shows them, without the lines that mention the VIP.
+/// How `ip` marks the routes that vip-agent has added. One of them does not name the VIP.
+const AGENTS_ROUTE: &str = " proto 74 ";
+
+/// Returns the node's main routing table and its addresses as `ip` shows them, without the VIP and the agent's routes.
 fn own_network(lab: &Lab, node: &Node) -> Vec<String> {
     let show = |words: &[&str]| {
         let output = lab.exec(node.name(), words).unwrap();
@@ -23,7 +26,7 @@ fn own_network(lab: &Lab, node: &Node) -> Vec<String> {
     let vip = lab.vip().to_string();
     shown
         .lines()
-        .filter(|line| !line.contains(&vip))
+        .filter(|line| !line.contains(&vip) && !line.contains(AGENTS_ROUTE))
         .map(|line| line.trim().to_owned())
         .collect()
 }
@@ -222,6 +225,11 @@ fn a_daemon_that_hangs_loses_the_address() {
         since.elapsed()
     );
     assert_eq!(own_network(&lab, &active), before);
+    wait_for("the agent's routes to go", PATIENCE, || {
+        let routes = lab.exec(active.name(), &["ip", "-4", "route", "show", "table", "all"])?;
+        Ok((!String::from_utf8(routes.stdout)?.contains(AGENTS_ROUTE)).then_some(()))
+    })
+    .unwrap();
     let next = lab.wait_active_other_than(active.name(), PATIENCE).unwrap();
     wait_held(&lab, lab.node(&next));
     active.signal_daemon("holdfast", Signal::CONT).unwrap();
