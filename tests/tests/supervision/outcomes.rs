@@ -6,7 +6,7 @@ use holdfast_tests::lab::{Lab, Node};
 use serde_json::Value;
 
 use super::{holdfast, lab_with};
-use crate::common::{PATIENCE, seconds, start};
+use crate::common::{PATIENCE, seconds, start, status, wait_problem};
 
 /// A PBX unit that exits if the node has the file `broken`, and does not finish starting while it has the file `slow`.
 const PBX: &str = r#"
@@ -117,4 +117,22 @@ fn a_drill_of_all_nodes_returns_to_the_first_and_finds_a_broken_one() {
         result["error"].as_str().is_some_and(|why| why.contains(third.name())),
         "{result}"
     );
+}
+
+/// The daemon polls the records of procedures, so it lists one for a moment after another process has ended it.
+#[test]
+fn a_procedure_that_is_reported_as_ended_is_no_longer_in_the_status() {
+    let (_lab, [first, ..]) = cluster();
+    let config = first.files().config();
+    let records = config.with_file_name("procedures");
+    fs::create_dir_all(&records).unwrap();
+    for command in ["abort", "abort --force", "continue"] {
+        fs::write(records.join("drill.json"), "not a record").unwrap();
+        wait_problem(&first, "procedure-unfinished", &[]);
+        fs::remove_file(records.join("drill.json")).unwrap();
+        let said = holdfast(&first, &format!("procedure {command} --config {}", config.display())).unwrap();
+        assert!(said.contains("No procedure is unfinished."), "{said}");
+        let status = status(&first);
+        assert!(!status.contains("[procedure-unfinished]"), "{status}");
+    }
 }

@@ -305,15 +305,7 @@ impl<'a> Session<'a> {
     pub(super) fn publish_end(&self, command: &str) {
         // If this fails, the daemon stores the end when it has a quorum.
         let _ = cluster::exchange_ends(self.cx);
-        let began = Stopwatch::start();
-        while let Ok(status) = self.cx.status()
-            && Cluster::of(&status)
-                .procedures()
-                .any(|(node, progress)| node.name == status.asked && progress.command == command)
-            && began.elapsed() < PUBLISHED_WITHIN
-        {
-            pause(POLL / 4);
-        }
+        wait_until_unlisted(self.cx, |listed| listed == command);
     }
 
     /// Turns the runner's outcome into messages for the operator and the command's result.
@@ -352,6 +344,20 @@ impl<'a> Session<'a> {
             true => AfterInterruption(message).into(),
             false => anyhow!(message),
         })
+    }
+}
+
+/// Waits until the daemon lists no procedure of this node that has ended. `has_ended` gets each procedure's command.
+/// The daemon polls the records, and protects a procedure's orders for as long as it lists that procedure.
+pub(super) fn wait_until_unlisted(cx: &Context<'_>, has_ended: impl Fn(&str) -> bool) {
+    let began = Stopwatch::start();
+    while let Ok(status) = cx.status()
+        && Cluster::of(&status)
+            .procedures()
+            .any(|(node, progress)| node.name == status.asked && has_ended(&progress.command))
+        && began.elapsed() < PUBLISHED_WITHIN
+    {
+        pause(POLL / 4);
     }
 }
 

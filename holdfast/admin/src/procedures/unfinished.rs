@@ -9,13 +9,14 @@ use holdfast_status::internal::End;
 use holdfast_status::view::Cluster;
 
 use super::record::Record;
-use super::session::{Session, advice};
+use super::session::{Session, advice, wait_until_unlisted};
 use super::{Context, Ended, leave, live, restore};
 
 /// Returns the files of this node's unfinished procedure of this name, or of any name. Of several, a restore comes
 /// first. If there is none, it tells the operator so, or fails with advice if a procedure has been begun elsewhere.
 fn choose(cx: &Context<'_>, name: Option<&str>) -> Result<Option<Files>> {
     let mut all = Files::unfinished(&cx.config_file).context("looking for unfinished procedures")?;
+    let have_all_ended = all.is_empty();
     all.retain(|files| name.is_none_or(|name| files.name == name));
     all.sort_by_key(|files| files.name != restore::NAME);
     if all.is_empty() {
@@ -35,6 +36,8 @@ fn choose(cx: &Context<'_>, name: Option<&str>) -> Result<Option<Files>> {
                 node.name
             );
         }
+        // Another process may have just ended one, and the operator's next command must not find it.
+        wait_until_unlisted(cx, |_| have_all_ended);
         cx.say("No procedure is unfinished.");
     }
     Ok(all.into_iter().next())

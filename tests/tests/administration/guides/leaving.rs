@@ -46,9 +46,10 @@ fn leaving_is_undone_or_completed_and_the_server_can_begin_again() {
     terminal.finish(137);
     sh(n1, "holdfast procedure abort --force; touch /etc/pbx/file");
     refused(n1, "systemctl is-active pbx", "inactive");
-    // The daemon may have carried the abort out. Its orders cannot be changed until it has published the end.
-    wait_output(n1, "holdfast pbx start && echo accepted || true", "accepted");
-    sh(n1, "holdfast wait; rm -r /*/*.holdfast-copy /var/lib/pbx.holdfast-copy");
+    sh(
+        n1,
+        "holdfast pbx start; holdfast wait; rm -r /*/*.holdfast-copy /var/lib/pbx.holdfast-copy",
+    );
     refused(n1, "holdfast leave", "not confirmed");
     sh(
         n1,
