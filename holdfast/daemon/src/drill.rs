@@ -64,6 +64,7 @@ impl Drill for DrillService {
         }
         let (events, stream) = mpsc::channel(16);
         if active == local.node().name {
+            self.peers.await_findings().await;
             let dry_run = true;
             local.handle.drill(dry_run).await.map_err(refusal)?;
             tokio::spawn(conduct(self.clone(), request.dry_run, events));

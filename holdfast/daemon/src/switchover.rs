@@ -50,7 +50,7 @@ pub(crate) async fn run(
     if !request.force && !await_turn(&local, &request.to, &events).await {
         return;
     }
-    peers.refresh().await;
+    peers.await_findings().await;
     let _ = events
         .send(carry_out(&local, &peers, &register, request, &events).await)
         .await;

@@ -51,6 +51,39 @@ fn a_standby_without_a_script_or_probe_is_refused_and_is_still_the_last_resort()
     wait_other(&lab, &second);
 }
 
+/// A standby tells the active node its findings at its next tick. The ticks are long here, so status is well ahead.
+#[test]
+fn a_switchover_and_a_drill_are_refused_as_soon_as_status_shows_that_no_target_is_ready() {
+    let options = LabOptions {
+        units: "[[unit]]\nname = 'pbx'\nstart = ['/bin/sh', '{dir}/pbx.sh']".into(),
+        ..LabOptions::default()
+    };
+    let lab = lab(options
+        .set("timers.tick_ms", 1000)
+        .set("timers.heartbeat_ticks", 1)
+        .set("timers.election_ticks", 5));
+    let install = |node: &Node| fs::write(node.dir().join("pbx.sh"), "exec sleep 100000").unwrap();
+    lab.nodes().iter().for_each(install);
+    holdfast(&ready(&lab), "clear").unwrap();
+    lab.nodes().iter().for_each(wait_ready);
+    let active = ready(&lab);
+    let [second, third] = [0, 1].map(|at| lab.others(active.name())[at].clone());
+    let remove_script = |node: &Node| {
+        fs::remove_file(node.dir().join("pbx.sh")).unwrap();
+        wait_problem(&active, "unit-unavailable", &[&format!("{}/pbx.sh", node.name())]);
+    };
+
+    remove_script(&second);
+    let refusal = holdfast(&active, &format!("switchover {}", second.name())).unwrap_err();
+    assert!(
+        refusal.contains("pbx.sh") && refusal.contains("Nothing was changed"),
+        "{refusal}"
+    );
+    remove_script(&third);
+    let refusal = holdfast(&active, "drill --yes").unwrap_err();
+    assert!(refusal.contains("nothing was changed"), "{refusal}");
+}
+
 #[test]
 fn a_standby_whose_port_is_taken_is_passed_over() {
     let script = "from socket import *; import time; t = create_server((\"\", 5061)); \

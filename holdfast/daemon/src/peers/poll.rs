@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use holdfast_monitoring::internal::next_turn;
+use holdfast_placement::{Facts, Findings, Node};
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{NodeStatus, NodeStatusRequest};
 use holdfast_replicator::NodeId;
@@ -12,6 +13,7 @@ use holdfast_replicator::exchange::EVERY_MS;
 use holdfast_replicator::membership::Snapshot;
 use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_status::internal::findings_of;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -123,6 +125,27 @@ impl Peers {
         let _ = timeout(REFRESH_WITHIN, futures::future::join_all(asked)).await;
     }
 
+    /// Refreshes the peers' statuses, and waits until the replicator grades no peer better than its status does.
+    ///
+    /// Call this before an operator's command moves the PBX. A peer sends a new finding to the replicator only at its
+    /// next tick, so the replicator could otherwise choose a node whose fault `holdfast status` already shows.
+    pub(crate) async fn await_findings(&self) {
+        self.refresh().await;
+        let config = &self.local.config;
+        let is_overrated = |facts: &Facts, node: Node| {
+            let status = self.last_status(&config.cluster.nodes[node.index()].name);
+            status.is_some_and(|status| facts.findings(node).grade() < shown_findings(&status).grade())
+        };
+        // A peer that has sent nothing for this long counts as unreachable.
+        let until_ms = boottime_ms() + config.timers.election_timeout().as_millis() as u64;
+        while let Some(facts) = self.local.view().placement.clone()
+            && Node::ALL.into_iter().any(|node| is_overrated(&facts, node))
+            && boottime_ms() < until_ms
+        {
+            tokio::time::sleep(config.timers.tick).await;
+        }
+    }
+
     /// Polls both peers forever. `on_status` gets each answer before any other part of the daemon can see it.
     pub(crate) async fn poll(&self, on_status: &(dyn Fn(NodeId, &NodeStatus) + Sync)) {
         futures::future::join_all(Vec::from_iter(self.demands.iter().map(|(name, demand)| async move {
@@ -164,4 +187,10 @@ impl Peers {
         );
         state.silent.remove(peer);
     }
+}
+
+/// Returns the findings in a node's status. Those of its agent are there a tick before they are among the node's own.
+fn shown_findings(status: &NodeStatus) -> Findings {
+    let of_agent = status.agent.as_ref().map_or(Findings::NONE, findings_of);
+    Findings::from_bits(status.findings.unwrap_or(0)).union(of_agent)
 }
