@@ -75,7 +75,9 @@ fn registrations_voicemail_call_records_and_recordings_survive_a_cut() {
         n1,
         &format!("ip address add {VIP}/24 dev eth0\n{}", include_str!("asterisk-site.sh")),
     );
-    sh(n1, &format!("umask 077; echo yes | {migrate}"));
+    // The VIP is the server's second address, so Asterisk answers from the first one until it is migrated.
+    let migration = sh(n1, &format!("umask 077; echo yes | {migrate}"));
+    assert!(!migration.contains("fails its probe"));
     sh(
         n3,
         "holdfast wait; holdfast config validate --strict; test ! -L /etc/asterisk",

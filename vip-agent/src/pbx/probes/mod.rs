@@ -13,6 +13,7 @@ use holdfast_config::{Config, Health};
 pub(crate) use cause::{cause_of, explain_shortage};
 pub(crate) use command::{output_of, run};
 
+use self::sip::AnswerFrom;
 use crate::error::{Error, Result};
 use crate::pbx::units::Environment;
 
@@ -20,7 +21,11 @@ use crate::pbx::units::Environment;
 pub async fn probe_units(config: &Config) -> Result<()> {
     for unit in config.units.iter().filter(|unit| unit.critical) {
         let environment = Environment::of_node(config).with("HOLDFAST_UNIT", &unit.name);
-        probe_all(unit.probes(), &environment, unit.health_timeout)
+        // Before a migration and after `holdfast leave`, no agent makes the VIP the source of the PBX's answers.
+        let probes = unit
+            .probes()
+            .map(|health| probe_from(health, &environment, unit.health_timeout, AnswerFrom::Anywhere));
+        futures::future::join_all(probes)
             .await
             .into_iter()
             .collect::<Result<()>>()?;
@@ -42,9 +47,13 @@ pub(crate) async fn probe_all(
 }
 
 pub(crate) async fn probe(health: &Health, environment: &Environment, within: Duration) -> Result<()> {
+    probe_from(health, environment, within, AnswerFrom::Target).await
+}
+
+async fn probe_from(health: &Health, environment: &Environment, within: Duration, from: AnswerFrom) -> Result<()> {
     match health {
         Health::Command(words) => run(words, environment, within).await,
-        Health::Sip(target) => with_timeout(within, &sip::describe(target), sip::options(target)).await,
+        Health::Sip(target) => with_timeout(within, &sip::describe(target), sip::options(target, from)).await,
         Health::Tcp(address) => with_timeout(within, &format!("connecting to {address}"), tcp::connect(*address)).await,
         Health::Http(url) => with_timeout(within, &http::describe(url), http::get(url)).await,
     }

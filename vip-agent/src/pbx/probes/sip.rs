@@ -29,6 +29,16 @@ const T2: Duration = Duration::from_secs(4);
 const MESSAGE_BYTES_MAX: usize = 65_536;
 const SERVICE_UNAVAILABLE: u16 = 503;
 
+/// The address from which an answer over UDP must come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum AnswerFrom {
+    /// The address that was asked, as a phone expects it.
+    Target,
+    /// Any address. Without the agent's routes, a PBX that is bound to `0.0.0.0` answers from the first address of its
+    /// interface, even if it was asked at another one.
+    Anywhere,
+}
+
 pub(super) fn describe(target: &SipTarget) -> String {
     format!(
         "SIP {} to {} over {}",
@@ -39,9 +49,9 @@ pub(super) fn describe(target: &SipTarget) -> String {
 }
 
 /// Sends the request and waits for its final response. The caller must set a deadline.
-pub(super) async fn options(target: &SipTarget) -> Result<()> {
+pub(super) async fn options(target: &SipTarget, from: AnswerFrom) -> Result<()> {
     let answer = match target.transport {
-        SipTransport::Udp => over_udp(target).await,
+        SipTransport::Udp => over_udp(target, from).await,
         SipTransport::Tcp | SipTransport::Tls => over_tcp(target).await,
     };
     let doing = describe(target);
@@ -52,11 +62,11 @@ pub(super) async fn options(target: &SipTarget) -> Result<()> {
     }
 }
 
-async fn over_udp(target: &SipTarget) -> io::Result<u16> {
+async fn over_udp(target: &SipTarget, from: AnswerFrom) -> io::Result<u16> {
     let mut answer = Err(io::Error::other("the host has no address"));
     // "localhost" has two addresses, and the server may listen on only one.
     for address in lookup_host((target.host.as_str(), target.port)).await? {
-        answer = exchange_datagrams(target, address).await;
+        answer = exchange_datagrams(target, address, from).await;
         if answer.is_ok() {
             break;
         }
@@ -65,20 +75,26 @@ async fn over_udp(target: &SipTarget) -> io::Result<u16> {
 }
 
 /// Repeats the request until a final response arrives, and returns its status code.
-async fn exchange_datagrams(target: &SipTarget, address: SocketAddr) -> io::Result<u16> {
-    let socket = match address {
+async fn exchange_datagrams(target: &SipTarget, address: SocketAddr, from: AnswerFrom) -> io::Result<u16> {
+    let mut socket = match address {
         SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?,
         SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?,
     };
     socket.connect(address).await?;
+    // A connected socket reports a closed port at once, but drops an answer from another address. A PBX on this machine
+    // answers from the same address as this socket has got.
+    let source = socket.local_addr()?.ip();
+    if from == AnswerFrom::Anywhere && source != address.ip() {
+        socket = UdpSocket::bind((source, 0)).await?;
+    }
     let request = Request::new(target, socket.local_addr()?);
     let mut buffer = vec![0; MESSAGE_BYTES_MAX];
     let mut interval = T1;
     loop {
-        socket.send(request.text.as_bytes()).await?;
+        socket.send_to(request.text.as_bytes(), address).await?;
         let answer = async {
             loop {
-                let length = socket.recv(&mut buffer).await?;
+                let (length, _) = socket.recv_from(&mut buffer).await?;
                 if let Some(status) = request.final_status(&String::from_utf8_lossy(&buffer[..length])) {
                     return Ok(status);
                 }
@@ -337,6 +353,27 @@ mod tests {
         }
         let refused = probe(SipTransport::Udp, udp_server(0, &[100, 503]).await, LONG).await;
         assert!(refused.unwrap_err().contains("answered 503"));
+    }
+
+    #[tokio::test]
+    async fn an_answer_from_another_address_counts_only_if_it_is_allowed() {
+        let asked = UdpSocket::bind("127.0.0.2:0").await.unwrap();
+        let target = SipTarget {
+            transport: SipTransport::Udp,
+            host: "127.0.0.2".to_owned(),
+            port: asked.local_addr().unwrap().port(),
+            sends_cancel: true,
+        };
+        tokio::spawn(async move {
+            let (answering, mut buffer) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), [0; 2048]);
+            while let Ok((length, client)) = asked.recv_from(&mut buffer).await {
+                let response = response(&buffer[..length], 481);
+                answering.send_to(response.as_bytes(), client).await.unwrap();
+            }
+        });
+        let answer_within = |limit, from| tokio::time::timeout(limit, options(&target, from));
+        answer_within(LONG, AnswerFrom::Anywhere).await.unwrap().unwrap();
+        assert!(answer_within(T1, AnswerFrom::Target).await.is_err());
     }
 
     #[tokio::test]
