@@ -21,6 +21,9 @@ OLDEST_RELEASE = {
     "a_store_that_was_left_serving_alone_opens_whole_and_takes_its_peers_back": "5a04c3b",
     "a_stop_of_the_pbx_holds_through_a_failover_to_the_other_release": "d0b53d7",
 }
+#: The tests with this text in their names set a site up with the commands and profiles of one release.
+SITE_TESTS = "site_of_an_earlier_release"
+SITE_RELEASE = "8ca0bc72"
 
 CHECK_MACHINE = Job("check this machine", ("scripts/preflight.sh",), 2 * MINUTE)
 CHECK_SPACE = Job("check the free space", ("scripts/preflight.sh", "space"), 2 * MINUTE)
@@ -58,6 +61,16 @@ SAMPLES = {
         ("the_vendors_scripts_survive", "a_slow_engine_only_delays"), "HOLDFAST_COMPOSE_SEEDS", "0..15"
     ),
 }
+
+
+def releases_for(test: str) -> tuple[str, ...]:
+    """Returns the releases from which a cluster test upgrades. Most tests have none."""
+    if SITE_TESTS in test:
+        return (SITE_RELEASE,)
+    if test.startswith(UPGRADE_TESTS):
+        oldest = OLDEST_RELEASE.get(test.removeprefix(UPGRADE_TESTS), RELEASES[0])
+        return RELEASES[RELEASES.index(oldest) :]
+    return ()
 
 
 def build_tests(list_file: Path, pattern: str = "") -> Job:
@@ -118,7 +131,7 @@ class Catalog:
 
     def everything(self, profile: str) -> list[Job]:
         """`profile` is that of the programs which the cluster tests, the upgrades and the comparison drive."""
-        plain = [test for test in self.cluster_tests if not test.startswith(UPGRADE_TESTS)]
+        plain = [test for test in self.cluster_tests if not releases_for(test)]
         with_package = [*self.clusters(plain), *self.debian_13(), *self.upgrades(), self.comparison()]
         return [
             *self.lints_and_unit_tests(),
@@ -219,8 +232,7 @@ class Catalog:
             commit = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False).stdout.strip()
             build = Job(f"build release {release}", ("scripts/build-commit.sh", release), 60 * MINUTE)
             for test in self.cluster_tests:
-                oldest = OLDEST_RELEASE.get(test.removeprefix(UPGRADE_TESTS), RELEASES[0])
-                if not test.startswith(UPGRADE_TESTS) or RELEASES.index(release) < RELEASES.index(oldest):
+                if release not in releases_for(test):
                     continue
                 job = self.cluster(test)
                 job = replace(
