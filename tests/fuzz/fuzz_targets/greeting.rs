@@ -1,3 +1,5 @@
 #![no_main]
 
-holdfast_fuzz::decoder!(holdfast_replicator::fuzzing::greeting);
+// The base of the memory limit is above the default, because the reader allocates the declared length of a handshake,
+// at most 16 KiB, before the data arrives. The node that answers takes about 50 KiB whatever the input is.
+holdfast_fuzz::decoder!(holdfast_replicator::fuzzing::greeting, 16, (64 + 16) << 10);
