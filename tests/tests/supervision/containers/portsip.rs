@@ -65,8 +65,8 @@ fn each_fault_costs_the_smallest_action_that_restores_calls() {
         .iter()
         .filter(|service| service["critical"] == true);
     assert_eq!(
-        Vec::from_iter(critical.map(|service| &service["name"])),
-        ["callmanager", "database", "mediaserver", "nats"]
+        BTreeSet::from_iter(critical.map(|service| service["name"].as_str().unwrap())),
+        BTreeSet::from(["callmanager", "database", "mediaserver", "nats"])
     );
     services_are_restarted_alone(&cluster, &first);
     a_moved_tag_upgrades_nothing(&cluster, &first, &second);
