@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use holdfast_monitoring::internal::next_turn;
-use holdfast_placement::{Facts, Findings, Node};
+use holdfast_placement::{Facts, Finding, Findings, Node};
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{NodeStatus, NodeStatusRequest};
 use holdfast_replicator::NodeId;
@@ -132,14 +132,14 @@ impl Peers {
     pub(crate) async fn await_findings(&self) {
         self.refresh().await;
         let config = &self.local.config;
-        let is_overrated = |facts: &Facts, node: Node| {
+        let must_wait_for = |facts: &Facts, node: Node| {
             let status = self.last_status(&config.cluster.nodes[node.index()].name);
-            status.is_some_and(|status| facts.findings(node).grade() < shown_findings(&status).grade())
+            status.is_some_and(|status| is_overrated(facts.findings(node), &status))
         };
         // A peer that has sent nothing for this long counts as unreachable.
         let until_ms = boottime_ms() + config.timers.election_timeout().as_millis() as u64;
         while let Some(facts) = self.local.view().placement.clone()
-            && Node::ALL.into_iter().any(|node| is_overrated(&facts, node))
+            && Node::ALL.into_iter().any(|node| must_wait_for(&facts, node))
             && boottime_ms() < until_ms
         {
             tokio::time::sleep(config.timers.tick).await;
@@ -189,8 +189,44 @@ impl Peers {
     }
 }
 
+/// Returns true if a peer's last status shows a worse grade than the findings that the replicator knows.
+///
+/// An unreachable peer does not count. The replicator will not choose it, and its last status may be arbitrarily old.
+fn is_overrated(known: Findings, status: &NodeStatus) -> bool {
+    !known.contains(Finding::Unreachable) && known.grade() < shown_findings(status).grade()
+}
+
 /// Returns the findings in a node's status. Those of its agent are there a tick before they are among the node's own.
 fn shown_findings(status: &NodeStatus) -> Findings {
     let of_agent = status.agent.as_ref().map_or(Findings::NONE, findings_of);
     Findings::from_bits(status.findings.unwrap_or(0)).union(of_agent)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status_with(finding: Finding) -> NodeStatus {
+        NodeStatus {
+            findings: Some(Findings::NONE.with(finding).bits()),
+            ..NodeStatus::default()
+        }
+    }
+
+    #[test]
+    fn a_peer_is_overrated_until_the_replicator_knows_its_fault() {
+        let status = status_with(Finding::ProgramMissing);
+        assert!(is_overrated(Findings::NONE, &status));
+        assert!(!is_overrated(Findings::NONE.with(Finding::ProgramMissing), &status));
+    }
+
+    #[test]
+    fn the_last_status_of_a_dead_witness_or_drained_node_delays_no_command() {
+        let unreachable = Findings::NONE.with(Finding::Unreachable);
+        for finding in [Finding::NeverServes, Finding::Drained] {
+            let status = status_with(finding);
+            assert!(unreachable.grade() < shown_findings(&status).grade());
+            assert!(!is_overrated(unreachable, &status));
+        }
+    }
 }

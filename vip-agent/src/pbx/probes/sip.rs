@@ -81,8 +81,9 @@ async fn exchange_datagrams(target: &SipTarget, address: SocketAddr, from: Answe
         SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?,
     };
     socket.connect(address).await?;
-    // A connected socket reports a closed port at once, but drops an answer from another address. A PBX on this machine
-    // answers from the same address as this socket has got.
+    // A connected socket reports a closed port at once, but drops an answer from another address. A local PBX answers
+    // from the source address that the kernel chose for this socket, so the socket stays connected if that is the
+    // address that was asked.
     let source = socket.local_addr()?.ip();
     if from == AnswerFrom::Anywhere && source != address.ip() {
         socket = UdpSocket::bind((source, 0)).await?;
