@@ -58,15 +58,6 @@ fn the_command_runs_in_the_view_and_its_exit_code_is_passed_on() {
         assert!(list(&standby).is_empty());
     }
 
-    // A snapshot that ends early is a failure, even if the command does not notice.
-    let (child, _) = begin(&standby, "while ls >/dev/null; do sleep 0.05; done");
-    assert!(snapshot(&standby, &["delete", "job"]).status.success());
-    let (code, errors) = finish(child);
-    assert!(
-        code == Some(125) && errors.contains("it was deleted"),
-        "{code:?}: {errors}"
-    );
-
     for (signal, code) in [(Signal::TERM, Some(143)), (Signal::KILL, None)] {
         let (child, shell) = begin(&standby, "exec sleep 600");
         ProcessId::of(child.id().cast_signed()).unwrap().signal(signal).unwrap();
@@ -74,6 +65,31 @@ fn the_command_runs_in_the_view_and_its_exit_code_is_passed_on() {
         wait_for("the command to end", PATIENCE, || Ok((!shell.alive()).then_some(()))).unwrap();
         assert_nothing_is_left(&standby, &standby.files().store());
     }
+}
+
+#[test]
+fn a_run_fails_if_its_snapshot_ends_first_even_if_the_command_exits_with_0() {
+    let lab = lab(without_agent());
+    let (_, standby) = roles(&lab);
+    let assert_fails = |(code, errors): (Option<i32>, String), reason: &str| {
+        assert!(code == Some(125) && errors.contains(reason), "{code:?}: {errors}");
+    };
+
+    // The command exits at its first error, which is while the daemon is still removing the snapshot.
+    for _round in 0..20 {
+        let (child, _) = begin(&standby, "while true <.; do :; done");
+        assert!(snapshot(&standby, &["delete", "job"]).status.success());
+        assert_fails(finish(child), "it was deleted");
+    }
+
+    // The command exits between two of the daemon's periodic checks of the mount.
+    let script = "sleep 0.2; cd /; umount --lazy \"$HOLDFAST_SNAPSHOT\"";
+    let output = snapshot(&standby, &["run", "--", "sh", "-c", script]);
+    assert_fails(
+        (output.status.code(), text(&output.stderr)),
+        "another program unmounted it",
+    );
+    assert_nothing_is_left(&standby, &standby.files().store());
 }
 
 /// Starts the job on all nodes at once. Returns their sorted exit codes, and the nodes that ran the script.

@@ -20,7 +20,7 @@ use tonic::Streaming;
 use super::{Client, NO_SNAPSHOT, RUN_FAILED, complain};
 use crate::error::Result;
 use crate::escape;
-use crate::local::{Target, block_on};
+use crate::local::{ANSWER_WITHIN, Target, block_on};
 
 const CANNOT_EXECUTE: u8 = 126;
 const NOT_FOUND: u8 = 127;
@@ -120,7 +120,11 @@ impl Run {
             _ if ended => {}
             Ok(answer) if answer.ended.is_empty() => return Ok((code, Some(ready))),
             Ok(answer) => report_end(&answer.ended),
-            Err(error) => report_end(&error.to_string()),
+            // If the daemon has already removed the snapshot, only its last event says why.
+            Err(error) => match client.0.next(ANSWER_WITHIN, &mut events).await.map(|last| last.event) {
+                Ok(Some(Event::Ended(why))) => report_end(&why),
+                _ => report_end(&error.to_string()),
+            },
         }
         Ok((if code == 0 { RUN_FAILED } else { code }, Some(ready)))
     }

@@ -38,6 +38,15 @@ pub(super) enum Stop {
     Closed(&'static str),
 }
 
+impl Stop {
+    pub(super) fn describe(&self) -> &'static str {
+        match self {
+            Self::Finished(_) | Self::Deleted => "it was deleted",
+            Self::Closed(why) => why,
+        }
+    }
+}
+
 pub(super) struct Entry {
     pub(super) name: String,
     pub(super) id: u64,
@@ -47,11 +56,24 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// Asks the owning task to remove the snapshot. Only the first reason is kept.
-    pub(super) fn stop(&self, why: Stop) {
+    /// Asks the owning task to remove the snapshot. Only the first reason is kept. Returns that reason if it is an
+    /// earlier request's.
+    fn stop(&self, why: Stop) -> Option<Stop> {
+        let mut earlier = None;
         self.stop.send_modify(|stop| {
+            earlier.clone_from(stop);
             stop.get_or_insert(why);
         });
+        earlier
+    }
+
+    /// Asks for the removal and waits for it. Returns why the snapshot had already ended, or `None` if it was intact
+    /// until this request. A snapshot that an earlier request is still removing was not intact.
+    pub(super) async fn remove(&self, why: Stop) -> Option<String> {
+        let earlier = self.stop(why);
+        self.gone().await;
+        let ended = Some(self.state.borrow().ended.clone()).filter(|ended| !ended.is_empty());
+        ended.or(earlier.map(|stop| stop.describe().to_owned()))
     }
 
     pub(super) async fn stopped(&self) -> Stop {
@@ -60,7 +82,7 @@ impl Entry {
         stop.unwrap_or(Stop::Deleted)
     }
 
-    pub(super) async fn gone(&self) {
+    async fn gone(&self) {
         let _ = self.is_gone.subscribe().wait_for(|is_gone| *is_gone).await;
     }
 }
@@ -137,7 +159,9 @@ impl Registry {
             state.closed_because = Some(why);
             state.entries.values().cloned().collect()
         };
-        entries.iter().for_each(|entry| entry.stop(Stop::Closed(why)));
+        for entry in &entries {
+            entry.stop(Stop::Closed(why));
+        }
         let gone = futures::future::join_all(entries.iter().map(|entry| entry.gone()));
         if tokio::time::timeout(CLOSE_WITHIN, gone).await.is_err() {
             tracing::warn!("removing the snapshots takes too long; the next start removes what is left");
@@ -204,6 +228,17 @@ mod tests {
         assert!(first.is_some() && registry.reserve("a", true).is_err());
         drop(first);
         assert!(registry.reserve("a", true).is_ok());
+    }
+
+    #[tokio::test]
+    async fn only_the_first_of_two_removals_finds_the_snapshot_intact() {
+        let registry = Registry::default();
+        let reservation = registry.reserve("job", true).unwrap();
+        let entry = reservation.entry.clone();
+        let (first, second, ()) = futures::join!(entry.remove(Stop::Deleted), entry.remove(Stop::Finished(0)), async {
+            drop(reservation);
+        });
+        assert_eq!((first, second.as_deref()), (None, Some("it was deleted")));
     }
 
     #[test]

@@ -66,9 +66,8 @@ impl Snapshots for SnapshotService {
                 "{node} has no snapshot {name:?}; `holdfast snapshot list` shows those that it has"
             ))
         })?;
-        entry.stop(exit_code.map_or(Stop::Deleted, Stop::Finished));
-        entry.gone().await;
-        let ended = entry.state.borrow().ended.clone();
+        let stop = exit_code.map_or(Stop::Deleted, Stop::Finished);
+        let ended = entry.remove(stop).await.unwrap_or_default();
         Ok(Response::new(DeleteAnswer { ended }))
     }
 }
@@ -157,7 +156,7 @@ impl Owner {
         let snapshot = tokio::select! {
             taken = self.with_progress_messages(barrier::take(&self.context, entry.id, &self.waiting)) => taken?,
             stop = entry.stopped() => {
-                return Err(Status::aborted(format!("the snapshot was not created, because {}", describe(&stop))));
+                return Err(Status::aborted(format!("the snapshot was not created, because {}", stop.describe())));
             }
         };
         if self.request.once_per_cluster {
@@ -178,10 +177,10 @@ impl Owner {
         let (outcome, is_wanted) = tokio::select! {
             why = view.watch(&self.context.local, &self.context.snapshots, entry) => (Err(why), false),
             () = self.events.closed(), if self.request.temporary => (Err(CALLER_GONE.to_owned()), false),
-            stop = entry.stopped() => match (view.ended(), stop) {
+            stop = entry.stopped() => match (view.check(), stop) {
                 (Some(why), _) => (Err(why), false),
                 (None, Stop::Finished(code)) => (Ok(code), true),
-                (None, stop) => (Err(describe(&stop).to_owned()), stop == Stop::Deleted),
+                (None, stop) => (Err(stop.describe().to_owned()), stop == Stop::Deleted),
             },
         };
         match &outcome {
@@ -197,12 +196,5 @@ impl Owner {
         view.unmount().await;
         entry.state.send_modify(|state| state.held_bytes = 0);
         outcome
-    }
-}
-
-fn describe(stop: &Stop) -> &'static str {
-    match stop {
-        Stop::Finished(_) | Stop::Deleted => "it was deleted",
-        Stop::Closed(why) => why,
     }
 }

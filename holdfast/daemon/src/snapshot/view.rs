@@ -124,9 +124,7 @@ impl View {
             let now_ms = boottime_ms();
             if now_ms >= next_reach_ms {
                 next_reach_ms = now_ms + REACH_EVERY_MS;
-                if !self.mount.is_alive() || matches!(self.mount.reach(), Ok(Reach::Lost)) {
-                    self.snapshot.end(End::Requested("another program unmounted it".into()));
-                }
+                self.check_mount();
             }
             let held_bytes = self.snapshot.held_bytes();
             entry.state.send_modify(|state| state.held_bytes = held_bytes);
@@ -145,6 +143,12 @@ impl View {
         }
     }
 
+    fn check_mount(&self) {
+        if !self.mount.is_alive() || matches!(self.mount.reach(), Ok(Reach::Lost)) {
+            self.snapshot.end(End::Requested("another program unmounted it".into()));
+        }
+    }
+
     async fn check_space(&self, local: &LocalNode) {
         let (snapshot, config, handle) = (self.snapshot.clone(), local.config.clone(), local.handle.clone());
         let check = move || {
@@ -157,7 +161,13 @@ impl View {
         let _ = spawn_blocking(check).await;
     }
 
-    pub(super) fn ended(&self) -> Option<String> {
+    /// Returns why the snapshot has ended, or `None` if it is intact now. Unlike `watch`, it always checks the mount.
+    pub(super) fn check(&self) -> Option<String> {
+        self.check_mount();
+        self.ended()
+    }
+
+    fn ended(&self) -> Option<String> {
         self.snapshot.ended().map(|why| escape::printable(&why.to_string()))
     }
 
