@@ -308,3 +308,22 @@ fn a_restore_takes_only_the_selected_paths_and_keeps_what_it_replaces_until_that
     assert_eq!(new_files(), format!("{inbox}/msg0\n{inbox}/msg1\n"));
     assert!(!active.mnt().join(aside).exists());
 }
+
+#[test]
+fn the_next_command_does_not_find_a_finished_restore_unfinished() {
+    let work = tempfile::tempdir_in("/var/tmp").unwrap();
+    let (work, restic) = (work.path(), settings(work.path()));
+    let lab = lab(without_agent());
+    let active = ready(&lab);
+    // The daemon reads the marker once a second, so the copy must last long enough for the daemon to see it.
+    let fill = "mkdir many; for n in $(seq 300); do echo $n >many/$n; done";
+    sh(&active, &active.mnt(), fill);
+    sh(&active, work, &format!("{restic} restic init; {}", script()));
+    for round in 0..6 {
+        sh(&active, &active.mnt(), "rm -r many");
+        let restore = format!("{restic} holdfast backup restore --yes --work-dir .; holdfast status --json || true");
+        let printed = sh(&active, work, &restore);
+        assert!(printed.contains("\"problems\""), "{printed}");
+        assert!(!printed.contains("restore-unfinished"), "round {round}: {printed}");
+    }
+}

@@ -348,15 +348,19 @@ impl<'a> Session<'a> {
 }
 
 /// Waits until the daemon lists no procedure of this node that has ended. `has_ended` gets each procedure's command.
-/// The daemon polls the records, and protects a procedure's orders for as long as it lists that procedure.
+/// The daemon polls the records, and protects a procedure's orders for as long as it lists that procedure. It polls the
+/// marker of a restore less often, and other procedures are refused while it reports one, so this waits for that too.
+/// A marker that really remains only uses up the time limit.
 pub(super) fn wait_until_unlisted(cx: &Context<'_>, has_ended: impl Fn(&str) -> bool) {
     let began = Stopwatch::start();
-    while let Ok(status) = cx.status()
-        && Cluster::of(&status)
+    while let Ok(status) = cx.status() {
+        let cluster = Cluster::of(&status);
+        let is_listed = cluster
             .procedures()
-            .any(|(node, progress)| node.name == status.asked && has_ended(&progress.command))
-        && began.elapsed() < PUBLISHED_WITHIN
-    {
+            .any(|(node, progress)| node.name == status.asked && has_ended(&progress.command));
+        if !(is_listed || cluster.is_restoring()) || began.elapsed() >= PUBLISHED_WITHIN {
+            return;
+        }
         pause(POLL / 4);
     }
 }
