@@ -90,6 +90,14 @@ fn a_run_fails_if_its_snapshot_ends_first_even_if_the_command_exits_with_0() {
         "another program unmounted it",
     );
     assert_nothing_is_left(&standby, &standby.files().store());
+
+    // A daemon without file descriptors cannot read the mount table, so it cannot tell whether the mount has lasted.
+    let daemon = standby.daemon("holdfast").unwrap().id.pid.to_string();
+    let output = snapshot(&standby, &["run", "--", "prlimit", "--pid", &daemon, "--nofile=0:"]);
+    assert_fails(
+        (output.status.code(), text(&output.stderr)),
+        "its mount could not be checked",
+    );
 }
 
 /// Starts the job on all nodes at once. Returns their sorted exit codes, and the nodes that ran the script.

@@ -6,7 +6,7 @@ use super::registry::Entry;
 use crate::local::LocalNode;
 use crate::{escape, words};
 use holdfast_config::Config;
-use holdfast_fuse_mount::{Mounted, Reach};
+use holdfast_fuse_mount::{MountError, Mounted, Reach};
 use holdfast_replicator::Rotten;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
@@ -124,7 +124,8 @@ impl View {
             let now_ms = boottime_ms();
             if now_ms >= next_reach_ms {
                 next_reach_ms = now_ms + REACH_EVERY_MS;
-                self.check_mount();
+                // A check that fails does not end the snapshot, because the next one may succeed.
+                let _ = self.check_mount();
             }
             let held_bytes = self.snapshot.held_bytes();
             entry.state.send_modify(|state| state.held_bytes = held_bytes);
@@ -143,10 +144,11 @@ impl View {
         }
     }
 
-    fn check_mount(&self) {
-        if !self.mount.is_alive() || matches!(self.mount.reach(), Ok(Reach::Lost)) {
+    fn check_mount(&self) -> Result<(), MountError> {
+        if !self.mount.is_alive() || matches!(self.mount.reach()?, Reach::Lost) {
             self.snapshot.end(End::Requested("another program unmounted it".into()));
         }
+        Ok(())
     }
 
     async fn check_space(&self, local: &LocalNode) {
@@ -161,9 +163,13 @@ impl View {
         let _ = spawn_blocking(check).await;
     }
 
-    /// Returns why the snapshot has ended, or `None` if it is intact now. Unlike `watch`, it always checks the mount.
+    /// Returns why the snapshot has ended, or `None` if it is intact now. This is the last check, so a mount that
+    /// cannot be checked does not count as intact.
     pub(super) fn check(&self) -> Option<String> {
-        self.check_mount();
+        if let Err(error) = self.check_mount() {
+            let why = format!("its mount could not be checked ({})", chain(&error));
+            self.snapshot.end(End::Requested(why));
+        }
         self.ended()
     }
 
