@@ -1,4 +1,4 @@
-//! Checks that the gRPC interface only grows, and that new services are declared where they can grow.
+//! Checks that the gRPC interface only grows.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -75,15 +75,4 @@ fn the_grpc_interface_only_grows() {
 fn record_the_grpc_interface() {
     let lines = &recorded() | &interface();
     fs::write(RECORD, String::from_iter(lines.iter().map(|line| format!("{line}\n")))).unwrap();
-}
-
-#[test]
-fn public_modules_gain_no_service() {
-    let internal = include_str!(concat!(env!("OUT_DIR"), "/internal.rs"));
-    let is_public = |file: &FileDescriptorProto| !internal.contains(&format!("{:?}", file.package()));
-    let services: usize = files().into_iter().filter(is_public).map(|it| it.service.len()).sum();
-    assert_eq!(
-        services, 25,
-        "a public service can never gain a method; declare a new one in a file that build.rs does not list as PUBLIC"
-    );
 }

@@ -265,12 +265,12 @@ fn compat_names(krate: &str) -> Vec<String> {
     items.filter_map(last_word).collect()
 }
 
-/// Returns the Rust files of all crates except `tests/compatibility`, which records the released interfaces.
+/// Returns the Rust files of all crates except the fuzzers.
 pub(crate) fn workspace_sources() -> Vec<PathBuf> {
     let manifest: toml::Table = std::fs::read_to_string("../Cargo.toml").unwrap().parse().unwrap();
     let members = manifest["workspace"]["members"].as_array().unwrap().iter();
     let mut files = Vec::from_iter(members.flat_map(|it| sources(&Path::new("..").join(it.as_str().unwrap()))));
-    let is_excluded = |file: &Path| file.starts_with("../tests/compatibility") || file.starts_with("../tests/fuzz");
+    let is_excluded = |file: &Path| file.starts_with("../tests/fuzz");
     files.retain(|file| file.extension().is_some_and(|it| it == "rs") && !is_excluded(file));
     files
 }
