@@ -6,7 +6,7 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
-use reqwest::{NoProxy, Proxy, Url};
+use reqwest::{Method, NoProxy, Proxy, Url};
 
 /// An S3 server's refusal of a request.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -82,6 +82,7 @@ impl HttpConnector for Client {
 #[async_trait]
 impl HttpService for Client {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let is_delete = request.method() == Method::DELETE;
         let response = self.0.call(request).await?;
         if response.status().is_success() {
             return Ok(response);
@@ -90,7 +91,14 @@ impl HttpService for Client {
         let body = response.into_body().bytes().await?;
         let body = String::from_utf8_lossy(&body);
         let rest = body.split_once("<Code>").unwrap_or_default().1;
-        let code = rest.chars().take_while(char::is_ascii_alphanumeric).take(64).collect();
-        Err(HttpError::new(HttpErrorKind::Unknown, Rejection { status, code }))
+        let code: String = rest.chars().take_while(char::is_ascii_alphanumeric).take(64).collect();
+        // The kind tells the library whether to repeat the request. It repeats an interrupted one only if that is
+        // idempotent, and does not count a deletion as such.
+        let kind = match (status, code.as_str()) {
+            (408 | 429 | 500 | 502..=504, _) | (400, "RequestTimeout") if is_delete => HttpErrorKind::Request,
+            (408 | 429 | 500 | 502..=504, _) | (400, "RequestTimeout") => HttpErrorKind::Interrupted,
+            _ => HttpErrorKind::Unknown,
+        };
+        Err(HttpError::new(kind, Rejection { status, code }))
     }
 }

@@ -9,7 +9,7 @@ use futures::stream::{self, BoxStream, LocalBoxStream, StreamExt as _, TryStream
 use holdfast_config::recordings::{AccessKey, Archive as Settings};
 use holdfast_logging::escape::printable;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer, Checksum};
-use object_store::client::{HttpRequest, HttpRequestBody, HttpService as _};
+use object_store::client::{HttpErrorKind, HttpRequest, HttpRequestBody, HttpService as _};
 use object_store::path::Path;
 use object_store::signer::Signer as _;
 use object_store::{
@@ -27,6 +27,9 @@ use crate::{Error, Hash, Result, hex};
 const PART_MIN: u64 = 5 << 20;
 /// The most parts that S3 allows in one upload.
 const PARTS_MAX: u64 = 10_000;
+/// How often a request is repeated after a passing error. The pauses add up to about a second.
+const RETRIES: usize = 3;
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// The metadata key of an object's label, which is the hash of its content.
 const LABEL: Attribute = Attribute::Metadata(std::borrow::Cow::Borrowed("blake3"));
 
@@ -129,15 +132,15 @@ impl Bucket {
     fn build(settings: &Settings, bucket: &str, prefix: &str) -> Result<Self, Box<dyn std::error::Error>> {
         let client = Client::new(settings)?;
         let region = settings.region.as_deref().unwrap_or("us-east-1");
-        // The library would log each failure that it retries, and a repeated upload could send a file twice.
-        let no_retries = RetryConfig {
-            max_retries: 0,
+        // The library repeats only the requests that `Client` marks as safe to repeat.
+        let retries = RetryConfig {
+            max_retries: RETRIES,
             ..RetryConfig::default()
         };
         let mut builder = (AmazonS3Builder::new().with_bucket_name(bucket))
             .with_region(region)
             .with_http_connector(client.clone())
-            .with_retry(no_retries)
+            .with_retry(retries)
             .with_checksum_algorithm(Checksum::SHA256)
             .with_virtual_hosted_style_request(settings.virtual_hosted)
             .with_disable_bulk_delete(true);
@@ -216,8 +219,16 @@ impl Bucket {
         AwsAuthorizer::new(&credential, "s3", &self.region)
             .try_authorize(&mut request, None)
             .map_err(convert_error)?;
-        let answer = async { self.client.call(request).await?.into_body().bytes().await };
-        with_time_limit(0, answer).await?.map_err(convert_error)
+        // These requests only list or delete, so each may be repeated.
+        let mut retries = 0;
+        loop {
+            let answer = async { self.client.call(request.clone()).await?.into_body().bytes().await };
+            match with_time_limit(0, answer).await? {
+                Err(error) if retries < RETRIES && error.kind() != HttpErrorKind::Unknown => retries += 1,
+                outcome => return outcome.map_err(convert_error),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
     }
 
     /// Returns one page of the names below a directory, and the token for the next page.
@@ -350,6 +361,7 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (seen, requests) = channel();
         std::thread::spawn(move || {
+            let mut asked = std::collections::HashSet::new();
             for mut connection in listener.incoming().flatten() {
                 let lines = BufReader::new(&connection).lines().map(Result::unwrap);
                 let head = Vec::from_iter(lines.take_while(|line| !line.is_empty())).join("\n");
@@ -368,6 +380,12 @@ mod tests {
                     "/calls/?list-type=2&prefix=site%2F&continuation-token=more" => {
                         (200, "<R><Contents><Key>site/c</Key></Contents></R>")
                     }
+                    path if path.contains("busy") && asked.insert(head.lines().next().unwrap().to_owned()) => {
+                        (503, "<Error><Code>SlowDown</Code></Error>")
+                    }
+                    "/calls/?list-type=2&prefix=busy%2F" => (200, "<R><Contents><Key>busy/a</Key></Contents></R>"),
+                    "/calls/busy/a" if head.starts_with("PUT") => (200, ""),
+                    "/calls/busy/a" => (404, ""),
                     _ if head.contains("if-none-match: *") => (501, ""),
                     _ => (
                         403,
@@ -378,7 +396,7 @@ mod tests {
                 let len = body.len();
                 write!(
                     connection,
-                    "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {len}\r\n\r\n{body}"
+                    "HTTP/1.1 {status} X\r\nconnection: close\r\netag: 1\r\ncontent-length: {len}\r\n\r\n{body}"
                 )
                 .unwrap();
             }
@@ -397,6 +415,26 @@ mod tests {
         };
         let store = crate::store::open(&settings).unwrap();
         assert_eq!(store.list("").try_collect::<Vec<_>>().await.unwrap(), ["a&b", "c"]);
+    }
+
+    #[tokio::test]
+    async fn one_passing_error_fails_no_read_and_no_write_that_can_be_repeated() {
+        let (url, requests) = mock_server();
+        let settings = Settings {
+            endpoint: Some(url.clone()),
+            instance_metadata: true,
+            metadata_endpoint: Some(url),
+            ..Settings::at("s3://calls/busy").unwrap()
+        };
+        let store = crate::store::open(&settings).unwrap();
+        assert!(store.stat("a").await.unwrap().is_none());
+        assert!(store.hash("a").await.unwrap().is_none());
+        assert_eq!(store.list("").try_collect::<Vec<_>>().await.unwrap(), ["a"]);
+        store.put_small("a", Bytes::new(), Mode::Replace).await.unwrap();
+        assert_eq!(requests.try_iter().filter(|head| head.contains("busy")).count(), 8);
+        // The server may have stored the object before it failed, so a creation is not repeated blindly.
+        let outcome = store.put_small("b", Bytes::new(), Mode::Create).await;
+        assert!(matches!(outcome, Err(Error::Rejected(why)) if why.status == 503));
     }
 
     #[tokio::test]
