@@ -68,7 +68,7 @@ impl Default for Mount {
 
 /// The directories in which a PBX keeps prompts and logos among its recordings. The list covers the PBXs for which
 /// Holdfast ships a profile (a ready-made configuration).
-pub(crate) const MIXED_DIRECTORIES: [&str; 1] = ["pbx/storage"];
+pub const MIXED_DIRECTORIES: [&str; 1] = ["pbx/storage"];
 
 /// The directories in which the PBX of a built-in profile keeps voicemail and call records. PortSIP needs no entry,
 /// because its voicemail is among its recordings.

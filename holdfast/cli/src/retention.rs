@@ -45,22 +45,21 @@ impl Retention {
 
     pub(crate) fn run(&self) -> Result<()> {
         let config = self.config()?;
-        self.confirm_rules(&config, self.yes)?;
+        self.confirm_rules(&config)?;
         self.confirm(&config, local::run(Nodes(&config).review_retention(None))?)
     }
 
     /// Asks for a confirmation if the configuration that has just been applied deletes more than was confirmed before.
-    pub(crate) fn after_apply(target: Target) -> Result<()> {
+    pub(crate) fn after_apply(target: Target, yes: bool) -> Result<()> {
         let this = Self {
-            yes: false,
+            yes,
             accept_clock: false,
             target,
         };
         let Ok(config) = this.config() else {
             return Ok(());
         };
-        // A script cannot be asked, so its `config apply` counts as the confirmation of these rules.
-        this.confirm_rules(&config, !question::is_at_terminal())?;
+        this.confirm_rules(&config)?;
         if config
             .recordings
             .archive
@@ -82,7 +81,7 @@ impl Retention {
     }
 
     /// Confirms the rules that delete local files and kept versions, if they delete more than before.
-    fn confirm_rules(&self, config: &Config, yes: bool) -> Result<()> {
+    fn confirm_rules(&self, config: &Config) -> Result<()> {
         let status = local::block_on(async { Daemon::connect(self.target.resolve()?).await?.cluster().await })?;
         let confirmed = Cluster::of(&status)
             .in_force(Key::DeletionRules)
@@ -92,9 +91,10 @@ impl Retention {
             return Ok(());
         };
         ensure!(
-            yes || question::confirm(&format!(
-                "The edit of {keys} deletes more recordings than before. Put it into effect?"
-            ))?,
+            self.yes
+                || question::confirm(&format!(
+                    "The edit of {keys} deletes more recordings than before. Put it into effect?"
+                ))?,
             "the edit of {keys} waits until you confirm it with `holdfast recordings retention`"
         );
         local::run(Nodes(config).review(ReviewRequest {

@@ -53,8 +53,7 @@ pub struct Report {
     pub backlog_age_ms: u64,
     /// True once the scan for recordings that need an upload has finished.
     pub is_scan_done: bool,
-    /// The number of files that `archive.delete_after_s` leaves, because they may be prompts. See
-    /// `Retention::protects`.
+    /// The number of files that `archive.delete_after_s` leaves, because they may be prompts.
     pub protected_files: u64,
     /// The number of files that `archive.delete_after_s` leaves, because they have a date in the future.
     pub misdated_files: u64,
@@ -69,7 +68,7 @@ pub struct Report {
     pub retention_failure: Option<String>,
     /// Why the previous content of a recording was not kept, and the Unix time of that in milliseconds.
     pub not_kept: Option<(String, u64)>,
-    /// Why the archive cannot be opened, and the Unix time in milliseconds at which the outage began.
+    /// Why the archive cannot be opened or changed, and the Unix time in milliseconds at which the outage began.
     pub outage: Option<(String, u64)>,
     /// Why a local file cannot be deleted, and the Unix time in milliseconds at which such failures began.
     pub expiry_failure: Option<(String, u64)>,

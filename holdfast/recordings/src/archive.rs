@@ -16,7 +16,7 @@ use prost::Message as _;
 
 use crate::catalog::{self, put};
 use crate::store::Mode;
-use crate::{Error, Result, Store, Volume};
+use crate::{Error, Result, Store, Volume, owner};
 
 /// The name of the marker object. Its content is `MARKER_START` and the id.
 pub(crate) const MARKER: &str = ".holdfast/archive-id";
@@ -137,7 +137,11 @@ impl Archive {
         .await?;
         let known = &archive.known;
         if last.as_ref() != Some(known) {
-            volume.commit(None, vec![put(CURRENT, known), put(address_key(known), known)])?;
+            let mut changes = vec![put(CURRENT, known), put(address_key(known), known)];
+            if all_known(volume)?.iter().all(|other| other.id != known.id) {
+                changes.extend(owner::first_visit(volume, &known.id)?);
+            }
+            volume.commit(None, changes)?;
             volume.sync()?;
         }
         Ok(archive)

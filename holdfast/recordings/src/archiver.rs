@@ -4,7 +4,7 @@
 //! - deleting local files that have been archived (`archive.delete_after_s`)
 //! - the *audit*, which checks that the archive still has each copy that the cluster lists
 //! - the *reindex*, which reads the archive's index to find the copies that the cluster does not list
-//! - reading the archive's marker (its id), to notice an outage
+//! - reading the archive's marker (its id) and its owner, to notice an outage or a takeover
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -34,8 +34,10 @@ const AFTER_FAILURE: Duration = Duration::from_secs(2);
 /// How often the marker is read. The pause between two full audits is this long for each copy, up to `AUDIT_PAUSE_MAX`.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const AUDIT_PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The pause after a reindex that could not read some objects.
-const REINDEX_RETRY: Duration = Duration::from_secs(3600);
+/// How often the owner raises its generation. A copy of the cluster's disks is a guest from then on; see `owner`.
+const RENEW_EVERY: Duration = Duration::from_secs(15 * 60);
+/// The longest pause after a reindex that could not read some objects. The pause doubles from `CHECK_EVERY`.
+const REINDEX_RETRY_MAX: Duration = Duration::from_secs(3600);
 /// The key of the record from which the next active node continues an unfinished audit.
 const AUDIT_POSITION: Bytes = Bytes::from_static(b"mrec/audit");
 /// How often an audit saves its position. A shorter audit never writes the record.
@@ -54,10 +56,24 @@ fn set_failure(reported: &mut Option<(String, u64)>, why: Option<String>, unix_m
     *reported = why.map(|why| (why, since));
 }
 
-struct Archiver<'a, A> {
+/// Makes a second attempt after a failure. The store repeats a refused request itself, but not one that has hung, and
+/// the next pass over the copies may be a day away.
+pub async fn twice<T, E>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> Result<T, E> {
+    match attempt().await {
+        Err(_) => attempt().await,
+        done => done,
+    }
+}
+
+struct Archiver<'a, A, F> {
     session: &'a A,
+    outlasts_node: F,
     settings: Settings,
     archive: RefCell<Option<Rc<Archive>>>,
+    /// Lets only one loop at a time open the archive.
+    opening: tokio::sync::Mutex<()>,
+    /// Set while another cluster owns the archive.
+    is_guest: Cell<bool>,
     /// Set after a failure. The archive is then opened again, so that changed credentials take effect.
     has_failed: Cell<bool>,
     /// Set once the first attempt to read the archive's index has ended, even if it failed or was not needed.
@@ -67,9 +83,13 @@ struct Archiver<'a, A> {
 }
 
 /// Runs all loops until the future is dropped. Accesses to the volume block, so this needs a thread of its own.
-pub async fn run(session: &impl Active, settings: Settings) {
+/// `Archive::expire` describes `outlasts_node`.
+pub async fn run(session: &impl Active, settings: Settings, outlasts_node: impl AsyncFn(&Listed) -> Result<bool>) {
     let archiver = Archiver {
         session,
+        outlasts_node,
+        opening: tokio::sync::Mutex::default(),
+        is_guest: Cell::default(),
         settings,
         archive: RefCell::default(),
         has_failed: Cell::default(),
@@ -85,7 +105,7 @@ pub async fn run(session: &impl Active, settings: Settings) {
     }
 }
 
-impl<A: Active> Archiver<'_, A> {
+impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
     /// Lets the other loops run, and then waits until no suspension or switchover is in progress.
     async fn wait_until_serving(&self) {
         yield_now().await;
@@ -98,11 +118,19 @@ impl<A: Active> Archiver<'_, A> {
     /// status.
     async fn archive(&self) -> Result<Rc<Archive>> {
         let session = self.session;
+        let _opening = self.opening.lock().await;
         if self.has_failed.get() || self.archive.borrow().is_none() {
             let opened = session.attach(false).await;
+            // A guest reports that it archives nothing, but goes on reading.
+            let owned = match &opened {
+                Ok(archive) => archive.confirm_owner(session).await,
+                Err(_) => Ok(()),
+            };
+            self.is_guest.set(matches!(owned, Err(Error::NotOwner(_))));
+            let failure = opened.as_ref().err().or(owned.as_ref().err());
             set_failure(
                 &mut lock(&session.work().report).outage,
-                opened.as_ref().err().map(|error| format!("{error:#}")),
+                failure.map(|error| format!("{error:#}")),
                 session.unix_ms(),
             );
             let opened = opened?.succeeding(self.archive.borrow().as_deref());
@@ -119,6 +147,7 @@ impl<A: Active> Archiver<'_, A> {
     /// Reads the index of an archive that is new to the cluster.
     async fn reindex_loop(&self) {
         let session = self.session;
+        let mut retry_after = CHECK_EVERY;
         loop {
             self.wait_until_serving().await;
             // `watch` reports an archive that cannot be opened.
@@ -139,7 +168,11 @@ impl<A: Active> Archiver<'_, A> {
                 Ok::<_, Error>(failure)
             };
             let pause = match read.await {
-                Ok(failure) => failure.map_or(CHECK_EVERY, |_| REINDEX_RETRY),
+                Ok(None) => CHECK_EVERY,
+                Ok(Some(_)) => {
+                    let doubled = (2 * retry_after).min(REINDEX_RETRY_MAX);
+                    std::mem::replace(&mut retry_after, doubled)
+                }
                 Err(error) => {
                     lock(&session.work().report).reindex_failure = Some(error.to_string());
                     self.has_failed.set(true);
@@ -154,21 +187,29 @@ impl<A: Active> Archiver<'_, A> {
         }
     }
 
-    /// Reads the marker periodically, so that an outage is noticed even while nothing is uploaded.
+    /// Reads the marker and the owner periodically, so that an outage or a takeover is noticed even while nothing is
+    /// uploaded.
     async fn watch(&self) {
+        let session = self.session;
+        // The first renewal waits for a whole period, so that a cluster is ahead of a copy that has started later.
+        let mut renewal_due = session.boottime() + RENEW_EVERY;
         loop {
             self.wait_until_serving().await;
-            if let Ok(archive) = self.archive().await
-                && archive.confirm().await.is_err()
-            {
-                self.has_failed.set(true);
+            if let Ok(archive) = self.archive().await {
+                // Opening the archive again brings the status up to date.
+                let is_owned = archive.confirm_owner(session).await.is_ok();
+                if !is_owned || lock(&session.work().report).outage.is_some() {
+                    self.has_failed.set(true);
+                }
+                if is_owned && session.boottime() >= renewal_due {
+                    renewal_due = session.boottime() + RENEW_EVERY;
+                    if let Err(error) = archive.renew_ownership(session).await {
+                        tracing::warn!(%error, "cannot renew the ownership of the archive; retrying later");
+                    }
+                }
             }
-            sleep(if self.has_failed.get() {
-                AFTER_FAILURE
-            } else {
-                CHECK_EVERY
-            })
-            .await;
+            let is_outage = self.has_failed.get() && !self.is_guest.get();
+            sleep(if is_outage { AFTER_FAILURE } else { CHECK_EVERY }).await;
         }
     }
 
@@ -185,6 +226,10 @@ impl<A: Active> Archiver<'_, A> {
         let session = self.session;
         loop {
             self.wait_until_serving().await;
+            if self.is_guest.get() {
+                sleep(IDLE).await;
+                continue;
+            }
             let next = lock(&session.work().backlog).take(session.boottime_ms());
             let Some(ino) = next else {
                 sleep(IDLE).await;
@@ -196,6 +241,11 @@ impl<A: Active> Archiver<'_, A> {
                 Ok(sent) => lock(&session.work().backlog).finished(ino, sent),
                 // The file stays in the backlog, so it is tried again.
                 Err(Error::Changed) => sleep(IDLE).await,
+                // `watch` reports this, and the file waits for a takeover.
+                Err(Error::NotOwner(_)) => {
+                    self.is_guest.set(true);
+                    self.has_failed.set(true);
+                }
                 Err(error) => {
                     self.has_failed.set(true);
                     let why = self.describe(ino, &error);
@@ -258,8 +308,8 @@ impl<A: Active> Archiver<'_, A> {
             sleep(pause).await;
             let expire = async |found: Result<_, Error>| {
                 let (ino, record) = found.map_err(|error| error.to_string())?;
-                match self.expire(&retention, ino, &record).await {
-                    Err(Error::Changed) => Ok(Expiry::Stays),
+                match twice(async || self.expire(&retention, ino, &record).await).await {
+                    Err(Error::Changed | Error::NotOwner(_)) => Ok(Expiry::Stays),
                     outcome => {
                         outcome.map_err(|error| format!("cannot delete the local file {}", self.describe(ino, &error)))
                     }
@@ -301,7 +351,7 @@ impl<A: Active> Archiver<'_, A> {
         let (Some(archive), Some(_claim)) = (archive, Claim::try_new(session.work(), ino)) else {
             return Ok(Expiry::Stays);
         };
-        let expiry = archive.expire(session, retention, ino).await?;
+        let expiry = archive.expire(session, retention, ino, &self.outlasts_node).await?;
         if expiry == Expiry::CopyMissing
             && let Some(file) = session.file(ino)?
         {
@@ -406,7 +456,7 @@ impl<A: Active> Archiver<'_, A> {
             let listed = listed?;
             if is_wanted(&listed) {
                 let archive = self.archive().await?;
-                if let Err(error) = self.session.audit(&archive, &listed, false).await
+                if let Err(error) = twice(async || self.session.audit(&archive, &listed, false).await).await
                     && !matches!(error, Error::Changed)
                 {
                     // If the whole archive is unavailable, the audit ends. Otherwise only this copy is reported.

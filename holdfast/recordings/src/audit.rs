@@ -10,7 +10,7 @@ use crate::{Result, Volume};
 
 impl Archive {
     /// Returns true if this archive has the copy's object, and records whether the object is missing. It rewrites the
-    /// copy's index entry if that is outdated. For an unfinished upload it only returns false.
+    /// copy's index entry if that is outdated and this cluster owns the archive. For an unfinished upload it only returns false.
     ///
     /// The object is downloaded and hashed if `must_read` is set or it was missing before. Otherwise only its size and
     /// its label (the hash that was stored with it) are compared.
@@ -35,7 +35,8 @@ impl Archive {
         if must_read || !is_up_to_date {
             self.confirm().await?;
         }
-        if has_object && !is_up_to_date && (was_uploaded_here || self.may_adopt(volume, &copy)?) {
+        let needs_entry = has_object && !is_up_to_date && (was_uploaded_here || self.may_adopt(volume, &copy)?);
+        if needs_entry && self.is_owned(volume).await? {
             let hash = listed.hash;
             catalog::update(volume, listed, |copy| self.assign(copy, &hash))?;
             // The record must be durable before the index entry is written. Otherwise a crash could leave an entry

@@ -23,7 +23,7 @@ const TIMES: &[u8] = b"mrec/carried/time/";
 const CHANGES_MAX: usize = 64;
 const TIMES_PER_PART: usize = 5000;
 
-pub(crate) fn hold_key(hash: &[u8]) -> Bytes {
+fn hold_key(hash: &[u8]) -> Bytes {
     [HOLDS, hash].concat().into()
 }
 
@@ -44,7 +44,28 @@ pub(crate) fn hold_of(volume: &impl Volume, hash: &Hash) -> Result<Option<LegalH
         return Ok(None);
     }
     let found = volume.get(&hold_key(hash))?.map(decode).transpose()?;
-    Ok(found.map(|CarriedHold { reason, unix_ms, .. }| LegalHold { reason, unix_ms }))
+    Ok(found.as_ref().map(legal_hold))
+}
+
+pub(crate) fn legal_hold(carried: &CarriedHold) -> LegalHold {
+    LegalHold {
+        reason: carried.reason.clone(),
+        unix_ms: carried.unix_ms,
+    }
+}
+
+/// Returns the change that ends one reason of the carried hold on this content, if it has that reason.
+pub(crate) fn end_reason(volume: &impl Volume, hash: &[u8], reason: &str) -> Result<Option<Change>> {
+    let key = hold_key(hash);
+    let Some(carried) = volume.get(&key)?.map(decode::<CarriedHold>).transpose()? else {
+        return Ok(None);
+    };
+    let before = legal_hold(&carried);
+    Ok(match hold::without(&before, reason) {
+        None => Some((key, None)),
+        Some(left) if left == before => None,
+        Some(LegalHold { reason, .. }) => Some(put(key, &CarriedHold { reason, ..carried })),
+    })
 }
 
 /// Returns the carried time from which the file's retention counts, and the change that deletes the record of that
@@ -59,12 +80,15 @@ pub(crate) fn time_of(volume: &impl Volume, hash: &Hash, file: &Attributes) -> R
 /// changes, which the caller must commit together with the copy.
 pub(crate) fn apply(volume: &impl Volume, hash: &Hash, copy: &mut ArchivedCopy) -> Result<Vec<Change>> {
     let mut changes = Vec::new();
-    if copy.hold.is_none()
-        && let Some(carried) = hold_of(volume, hash)?
-    {
-        // An empty `indexed_path` makes the next audit rewrite the copy's entry in the archive's index.
-        (copy.hold, copy.indexed_path) = (Some(carried), Bytes::new());
-        changes.push(hold::mark(RecordingId(copy.recording), copy.recording != 0));
+    if let Some(carried) = hold_of(volume, hash)? {
+        let joined = hold::union(copy.hold.iter().chain([&carried]));
+        if joined != copy.hold {
+            let id = RecordingId(copy.recording);
+            changes.push(hold::mark(id, joined.as_ref().filter(|_| id.0 != 0)));
+            copy.hold = joined;
+            // An empty `indexed_path` makes the next audit rewrite the copy's entry in the archive's index.
+            copy.indexed_path.clear();
+        }
     }
     if let Some((time, removal)) = time_of(volume, hash, &copy.attributes.unwrap_or_default())? {
         if policy::first_upload(copy) < Some(time) {
@@ -139,10 +163,8 @@ pub fn import(volume: &impl Volume, list: &CarriedList) -> Result<()> {
             let stored = volume.get(&key)?.map(decode).transpose()?;
             let known: &mut CarriedHold = joined.entry(key).or_insert(stored.unwrap_or_else(|| hold.clone()));
             // Recordings with the same content may be held for different cases, so all reasons are kept.
-            for reason in hold.reason.split("; ") {
-                if known.reason.split("; ").all(|known_reason| known_reason != reason) {
-                    known.reason = format!("{}; {reason}", known.reason);
-                }
+            if let Some(both) = hold::union(&[legal_hold(known), legal_hold(hold)]) {
+                known.reason = both.reason;
             }
         }
         volume.commit(None, joined.into_iter().map(|(key, hold)| put(key, &hold)).collect())?;
@@ -197,16 +219,26 @@ pub fn has_archive_from(volume: &impl Volume, unix_ms: u64) -> Result<bool> {
     Ok(false)
 }
 
-/// Releases the carried holds at or below these paths, including those whose recordings were not restored. Returns
-/// their paths.
-pub fn release(volume: &impl Volume, paths: &[Bytes]) -> Result<Vec<Bytes>> {
-    let mut released = Vec::new();
+/// Returns the carried holds at or below these paths, including those whose recordings were not restored.
+pub(crate) fn holds_within(volume: &impl Volume, paths: &[Bytes]) -> Result<Vec<CarriedHold>> {
+    let mut within = Vec::new();
     for found in volume.scan(HOLDS.into()) {
-        let (key, value) = found?;
-        let hold: CarriedHold = decode(value)?;
+        let hold: CarriedHold = decode(found?.1)?;
         if paths.iter().any(|path| is_within(&hold.path, path)) {
-            volume.commit(None, vec![(key, None)])?;
-            released.push(hold.path.into());
+            within.push(hold);
+        }
+    }
+    Ok(within)
+}
+
+/// Ends one reason of the carried holds at or below these paths. Returns the paths of those that had it.
+pub fn release(volume: &impl Volume, paths: &[Bytes], reason: &str) -> Result<Vec<Bytes>> {
+    let mut released = Vec::new();
+    for carried in holds_within(volume, paths)? {
+        let _editing = volume.edit();
+        if let Some(change) = end_reason(volume, &carried.hash, reason)? {
+            volume.commit(None, vec![change, (hold::reason_key(reason), Some(Bytes::new()))])?;
+            released.push(carried.path.into());
         }
     }
     volume.sync().map(|()| released)

@@ -294,8 +294,8 @@ pub fn follow(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
     }
     if !changes.is_empty() {
         // A restored file has another identity than the file that was put on hold, so the hold is marked again.
-        if copies.iter().any(|listed| listed.copy.hold.is_some()) {
-            changes.push(crate::hold::mark(file.id, true));
+        if let Some(hold) = crate::hold::union(copies.iter().flat_map(|listed| &listed.copy.hold)) {
+            changes.push(crate::hold::mark(file.id, Some(&hold)));
         }
         record.copies = copies.iter().map(|listed| listed.key.clone()).collect();
         changes.push(put(file_key(file.ino), &record));

@@ -23,6 +23,13 @@ pub enum Error {
          if the archive was replaced"
     )]
     WrongMarker(String),
+    #[error(
+        "the archive belongs to {0}. This cluster only reads it; if it replaces that cluster, run `holdfast recordings \
+         take-over`"
+    )]
+    NotOwner(String),
+    #[error("{0}. Mount the same share from another machine on each PBX server")]
+    NotShared(String),
     #[error("another upload has taken the object's name")]
     NameTaken,
     #[error("the archive returned other content than was uploaded")]
@@ -37,6 +44,10 @@ pub enum Error {
     Open,
     #[error("it is under a legal hold; `holdfast recordings release` ends that")]
     Held,
+    #[error("nothing was released. Repeat the command with the reason that has ended, which is one of these: {0}")]
+    WhichReason(String),
+    #[error("it stays, because it may be a prompt; name the file itself, or cover it with archive.delete_include")]
+    MayBePrompt,
     #[error("the archive has no intact copy of it yet; see `holdfast status`, and run the command again")]
     NotArchived,
     #[error("it has other names, which would keep its content; delete those first")]

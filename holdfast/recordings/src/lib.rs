@@ -24,14 +24,16 @@
 //!    object is known by its archive and its hash (`catalog`).
 //! 2. An archive is known by the marker in it, and not by its address (`archive`).
 //! 3. Where a file is now decides whether it is a recording ([`holds_recordings`]).
-//! 4. A local file is deleted only if it is an unused recording whose copy has just been verified (`retention`).
+//! 4. A local file is deleted only if it is an unused recording whose copy has just been verified, and would outlast
+//!    this node (`retention`).
 //! 5. An object is deleted only if it has a named recording's hash and no other recording needs it (`purge`).
 //! 6. One bad object blocks nothing else, and a missing copy is reported and uploaded again (`audit`, `upload`).
 //! 7. A purge removes one recording at a time, checks it again first, and can stop after any of them (`purge`).
 //! 8. A content expires only after the confirmed period has really passed, and a prompt never does (`policy`, `purge`).
-//! 9. Nothing of a recording under a legal hold is deleted (`hold`).
+//! 9. Nothing of a recording is deleted until each reason of its legal hold has been released (`hold`).
 //! 10. A restore leaves out what was purged or has expired, and nothing else (`deletions`).
 //! 11. A restore brings back the holds, and never shortens a retention (`carried`).
+//! 12. Only the cluster that owns an archive changes it, or deletes a local file because of it (`owner`).
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
 
@@ -44,8 +46,6 @@ pub mod backlog;
 pub mod carried;
 pub mod catalog;
 mod clock;
-#[doc(hidden)]
-pub mod compat;
 pub mod deletions;
 mod error;
 pub mod hold;
@@ -54,7 +54,9 @@ mod index;
 mod model;
 pub mod moves;
 mod names;
+mod owner;
 pub mod policy;
+pub mod prompts;
 pub mod purge;
 mod reindex;
 pub mod retention;

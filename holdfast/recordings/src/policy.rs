@@ -17,7 +17,7 @@ use holdfast_proto::recordings::{ArchivedCopy, ExpiryPolicy};
 use prost::Message as _;
 
 use crate::catalog::{self, Listed, put};
-use crate::retention::Retention;
+use crate::prompts::Prompts;
 use crate::{Error, Result, Volume, archive, names};
 
 const POLICY: Bytes = Bytes::from_static(b"mrec/policy");
@@ -196,7 +196,7 @@ pub enum Fate {
     Later,
     /// The copy is under a legal hold.
     Held,
-    /// The copy never expires, because it may be a prompt. See `Retention::protects`.
+    /// The copy never expires, because it may be a prompt. See `Prompts`.
     Protected,
     /// The copy has no plausible date, as after an upload while the clock was wrong.
     Misdated,
@@ -204,7 +204,8 @@ pub enum Fate {
 
 /// Decides which copies have expired at one moment.
 pub struct Deadline {
-    scope: Retention,
+    prompts: Prompts,
+    period_ms: u64,
     until_unix_ms: u64,
 }
 
@@ -216,11 +217,11 @@ impl Deadline {
             .filter_map(|pattern| pattern.parse().ok())
             .collect();
         Self {
-            scope: Retention {
-                period_ms: policy.period_ms,
+            prompts: Prompts {
                 mixed: policy.mixed.clone(),
                 include,
             },
+            period_ms: policy.period_ms,
             until_unix_ms,
         }
     }
@@ -229,9 +230,11 @@ impl Deadline {
     /// that a prompt stays protected when its directory is moved aside.
     pub fn fate(&self, listed: &Listed, path: &[u8]) -> Fate {
         let original = names::path_of(&listed.copy.object, &listed.hash);
-        let plausible = PLAUSIBLE_FROM_MS..self.until_unix_ms + self.scope.period_ms + 2 * TOLERANCE_MS;
+        let plausible = PLAUSIBLE_FROM_MS..self.until_unix_ms + self.period_ms + 2 * TOLERANCE_MS;
         match first_upload(&listed.copy).filter(|time| plausible.contains(time)) {
-            _ if self.scope.protects(path) || original.is_some_and(|original| self.scope.protects(&original)) => {
+            _ if self.prompts.may_include(path)
+                || original.is_some_and(|original| self.prompts.may_include(&original)) =>
+            {
                 Fate::Protected
             }
             None => Fate::Misdated,

@@ -222,7 +222,7 @@ impl Archive {
     }
 
     /// Reads an index entry, and returns the path, hash and record of its copy. Returns `None` if the entry is gone.
-    async fn read_entry(&self, name: &str) -> Result<Option<(Bytes, Hash, ArchivedCopy)>> {
+    pub(crate) async fn read_entry(&self, name: &str) -> Result<Option<(Bytes, Hash, ArchivedCopy)>> {
         let Some(content) = self.store.read_small(name).await? else {
             return Ok(None);
         };

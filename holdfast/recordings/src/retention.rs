@@ -2,21 +2,18 @@
 //! has just been verified (rule 4 in `lib.rs`). The copy stays. `policy` is about `archive.keep_for`, which deletes
 //! both.
 
-use glob::{MatchOptions, Pattern};
 use holdfast_config::recordings::Archive as Settings;
 
 use crate::archive::{Archive, holds};
 use crate::catalog::{self, Listed, file_key, put};
 use crate::clock::is_in_future;
-use crate::{File, Result, Volume, is_within, moves};
+use crate::prompts::Prompts;
+use crate::{Error, File, Result, Volume, moves};
 
 /// Which local files may be deleted, and when.
 pub struct Retention {
     pub(crate) period_ms: u64,
-    /// The *mixed* directories, in which the PBX keeps other files among its recordings, such as voice prompts.
-    pub(crate) mixed: Vec<String>,
-    /// The patterns of `archive.delete_include`, which name the files in mixed directories that may be deleted.
-    pub(crate) include: Vec<Pattern>,
+    pub(crate) prompts: Prompts,
 }
 
 /// What `Archive::expire` has done with a file.
@@ -37,23 +34,13 @@ impl Retention {
     pub fn new(settings: &Settings) -> Option<Self> {
         Some(Self {
             period_ms: settings.delete_after?.as_millis() as u64,
-            mixed: settings.mixed_directories(),
-            include: settings.delete_include.clone(),
+            prompts: Prompts::new(Some(settings)),
         })
     }
 
-    /// Returns true if the path is in a mixed directory, and no pattern includes it. Such a file is never deleted.
+    /// Returns true if the file may be a prompt, and is therefore never deleted.
     pub fn protects(&self, path: &[u8]) -> bool {
-        #[cfg(test)]
-        if crate::model::Mutation::DeletePrompts.is_on() {
-            return false;
-        }
-        let options = MatchOptions {
-            require_literal_separator: true,
-            ..MatchOptions::new()
-        };
-        let is_included = |pattern: &Pattern| pattern.matches_with(&String::from_utf8_lossy(path), options);
-        self.mixed.iter().any(|mixed| is_within(path, mixed.as_bytes())) && !self.include.iter().any(is_included)
+        self.prompts.may_include(path)
     }
 
     /// True if the file is deleted once its time has come. A file with several names stays, because `restore` could
@@ -95,7 +82,16 @@ pub fn note_use(volume: &impl Volume, inos: impl Iterator<Item = u64>) -> Result
 
 impl Archive {
     /// Deletes the local file if `retention` says that it is due, and a download shows that its copy is intact.
-    pub async fn expire(&self, volume: &impl Volume, retention: &Retention, ino: u64) -> Result<Expiry> {
+    ///
+    /// `outlasts_node` says whether the copy would outlast this node. It returns false while that is not known, and
+    /// `Error::NotShared` if the copy would not.
+    pub async fn expire(
+        &self,
+        volume: &impl Volume,
+        retention: &Retention,
+        ino: u64,
+        outlasts_node: &impl AsyncFn(&Listed) -> Result<bool>,
+    ) -> Result<Expiry> {
         let Some(file) = volume.file(ino)?.filter(|file| file.is_recording) else {
             return Ok(Expiry::Stays);
         };
@@ -118,7 +114,6 @@ impl Archive {
             if !holds(&self.known, &listed.copy) || !retention.is_due(volume, &file, &listed)? {
                 continue;
             }
-            self.confirm().await?;
             // The owner and the mode may have changed since the upload. The audit then writes the index entry again.
             if listed.copy.attributes != Some(file.attributes) || listed.copy.attributes_unknown {
                 catalog::update(volume, &mut listed, |copy| {
@@ -126,10 +121,23 @@ impl Archive {
                     copy.indexed_path.clear();
                 })?;
             }
+            // Ask the peers first, which is cheaper than the download. If this node cannot find the copy either, the audit
+            // finds out why.
+            let lookup_failure = match outlasts_node(&listed).await {
+                Ok(true) => None,
+                Ok(false) => return Ok(Expiry::Stays),
+                Err(error @ Error::NotShared(_)) => return Err(error),
+                Err(error) => Some(error),
+            };
             // Download and hash the object, because it is about to become the only copy.
             if !self.audit(volume, &mut listed, true).await? {
                 return Ok(Expiry::CopyMissing);
             }
+            if let Some(error) = lookup_failure {
+                return Err(error);
+            }
+            // Another owner could purge the copy.
+            self.confirm_owner(volume).await?;
             // The file may have been opened, changed or moved during the download, so everything is checked again under
             // the lock.
             let _editing = volume.edit();

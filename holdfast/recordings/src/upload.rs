@@ -43,8 +43,8 @@ impl Archive {
 
         // The copy takes over the legal hold and the start of the retention period, from the file's other copies or
         // from a restored backup.
-        let hold = copies.iter().find_map(|listed| listed.copy.hold.clone());
-        let hold = hold.or(carried::hold_of(volume, &hash)?);
+        let carried_hold = carried::hold_of(volume, &hash)?;
+        let hold = hold::union(copies.iter().flat_map(|listed| &listed.copy.hold).chain(&carried_hold));
         let (carried_time, carried_time_removal) = carried::time_of(volume, &hash, &file.attributes)?.unzip();
         let known_time = first_upload(volume, file, &copies)?.max(carried_time);
         let first_upload_unix_ms = known_time.map_or_else(|| policy::upload_time(volume), Ok)?;
@@ -63,8 +63,8 @@ impl Archive {
             }
         }
 
-        // Choose the object's name, after making sure that the store still is this archive.
-        self.confirm().await?;
+        // Choose the object's name, after making sure that the store still is this archive, and this cluster's.
+        self.confirm_owner(volume).await?;
         let (reservation, mode) = self.choose_object(file, &hash, existing.as_ref()).await?;
         let mut copy = ArchivedCopy {
             object: reservation.name.clone(),
@@ -172,7 +172,7 @@ fn add_copy(volume: &impl Volume, file: &File, hash: Hash, copy: ArchivedCopy) -
     record.copies.push(key.clone());
     let mut changes = vec![put(key.clone(), &copy), put(file_key(file.ino), &record)];
     if copy.hold.is_some() {
-        changes.push(hold::mark(file.id, true));
+        changes.push(hold::mark(file.id, copy.hold.as_ref()));
     }
     volume.commit(Some(file), changes)?;
     Ok(Listed { key, path, hash, copy })

@@ -32,12 +32,12 @@ trait Store {
     fn contents(&self, names: &[String]) -> Vec<u8>;
 }
 
-fn name(number: u64) -> String {
+pub(super) fn name(number: u64) -> String {
     format!("call-{number:03}.wav")
 }
 
 /// Returns the content of a numbered recording. Recording 0 is large enough for a multipart upload.
-fn recording(number: u64) -> Vec<u8> {
+pub(super) fn recording(number: u64) -> Vec<u8> {
     noise(
         number,
         if number == 0 {
@@ -48,7 +48,7 @@ fn recording(number: u64) -> Vec<u8> {
     )
 }
 
-fn record(node: &Node, numbers: Range<u64>) {
+pub(super) fn record(node: &Node, numbers: Range<u64>) {
     numbers.for_each(|number| fs::write(calls(node).join(name(number)), recording(number)).unwrap());
 }
 
@@ -56,7 +56,7 @@ fn archive_status(node: &Node) -> Value {
     of_node(node).unwrap()["recordings"]["archive"].clone()
 }
 
-fn wait_archived(node: &Node, count: u64) {
+pub(super) fn wait_archived(node: &Node, count: u64) {
     wait_until("the archived recordings", || {
         let archive = archive_status(node);
         let is_idle = archive["backlog_files"] == 0 && archive["scanning"] == false;
@@ -66,10 +66,14 @@ fn wait_archived(node: &Node, count: u64) {
 }
 
 /// Adds `[archive]` to this node's file and applies it to all nodes.
-fn configure(node: &Node, keys: &str) -> String {
+pub(super) fn configure(node: &Node, keys: &str) -> String {
+    configure_with(node, keys, &["holdfast", "config", "apply", "--yes"])
+}
+
+fn configure_with(node: &Node, keys: &str, command: &[&str]) -> String {
     let mut file = fs::File::options().append(true).open(node.files().config()).unwrap();
     writeln!(file, "\n[archive]\nmib_s = 2\n{keys}").unwrap();
-    let output = node.exec_within(&["holdfast", "config", "apply"], seconds(60)).unwrap();
+    let output = node.exec_within(command, seconds(60)).unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -299,7 +303,10 @@ fn only_what_is_confirmed_and_not_held_expires(lab: &Lab, keys: &str, store: &im
     let keys = format!(
         "{keys}\nkeep_for = '2s'\nmixed = ['recordings']\ndelete_include = ['**/call-00[123].wav', '**/*ed.wav']"
     );
-    assert!(configure(&first, &format!("{keys}\n[recordings]\nkeep_s = 1")).contains("are deleted at once"));
+    let keys = format!("{keys}\n[recordings]\nkeep_s = 1");
+    // A script confirms nothing without `--yes`.
+    configure_with(&first, &keys, &["holdfast", "config", "apply"]);
+    wait_problem(&first, "deletion-unconfirmed", &["recordings.keep_s"]);
     wait_archived(&first, 4);
     wait_problem(&first, "recordings-not-expiring", &["confirmed"]);
     let held = |node: &Node| calls(node).join("renamed.wav");

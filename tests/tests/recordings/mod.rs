@@ -1,6 +1,7 @@
 //! `holdfast recordings`: interrupted recordings and their repair, kept versions, and the archive.
 
 mod archive;
+mod protection;
 mod versions;
 
 use std::fs::{self, File};

@@ -848,8 +848,8 @@ catalog! {
         advice: "Check `systemd-journald`, then run `holdfast clear`.",
     }
     ArchiveFailing, ARCHIVE_FAILING = "archive-failing", Host, Alarm {
-        text: "The [archive](recordings.md#archive) does not answer or lacks its marker, or uploads or the check \
-            before a local file is deleted keep failing. The recordings stay on the cluster.",
+        text: "The [archive](recordings.md#archive) does not answer, lacks its marker or belongs to another cluster, \
+            or uploads or the check before a local file is deleted keep failing. The recordings stay on the cluster.",
         advice: "Fix what the message names, and watch the free space. The daemon retries at least every 30 seconds.",
     }
     ArchiveCoversNothing, ARCHIVE_COVERS_NOTHING = "archive-covers-nothing", Host, Alarm {

@@ -9,9 +9,12 @@ use holdfast_admin::backup::{Backup, Listed, Repository, Standalone};
 use holdfast_admin::procedures::Console as _;
 use holdfast_admin::procedures::restore;
 
+use crate::escape::printable;
 use crate::local::Target;
+use crate::output::complain;
 use crate::procedure::{Flags, Screen};
 use crate::question;
+use crate::recordings::take_over::{self, Consent};
 
 const WORK_DIR: &str = "/var/cache";
 
@@ -34,6 +37,9 @@ pub struct Restore {
     /// Do not ask the archive which recordings were deleted since the backup. They may then come back
     #[arg(long)]
     without_archive: bool,
+    /// Take the archive over from the cluster that this one replaces, without a question. --yes alone does not
+    #[arg(long, conflicts_with_all = ["to", "without_archive"])]
+    take_over_archive: bool,
     /// Restore only this file or directory, which is absolute or relative to the mount. It can be repeated
     #[arg(long, value_name = "PATH")]
     only: Vec<PathBuf>,
@@ -138,9 +144,29 @@ impl Restore {
             dry_run: self.dry_run,
             yes: self.yes,
         };
-        restore
-            .run(&screen.context(restore::NAME, &self.target, flags)?)
-            .map(drop)
+        restore.run(&screen.context(restore::NAME, &self.target, flags)?)?;
+        if !self.dry_run {
+            self.offer_archive();
+        }
+        Ok(())
+    }
+
+    /// Offers to take the archive over from a lost cluster. That has a confirmation of its own, because the rehearsal of
+    /// a restore must leave the archive to the real cluster.
+    fn offer_archive(&self) {
+        // The answers of a script are meant for the other questions.
+        let consent = match (self.take_over_archive, !self.yes && question::is_at_terminal()) {
+            (true, _) => Consent::Given,
+            (false, true) => Consent::Ask,
+            (false, false) => Consent::Withheld,
+        };
+        // The restore has succeeded, and status reports an archive that this cluster cannot use.
+        if let Err(error) = take_over::offer(&self.target, consent) {
+            complain(&printable(&format!(
+                "The files are restored, but the archive's owner cannot be checked or changed: {error:#}. If this cluster \
+                 replaces another, run `holdfast recordings take-over`."
+            )));
+        }
     }
 
     /// Picks a backup from `listed`, which is ordered oldest first. `wanted` is `latest`, the name of a kept backup, or

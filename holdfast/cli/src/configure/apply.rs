@@ -31,6 +31,9 @@ pub struct Apply {
     /// Apply the configuration even if it has new warnings
     #[arg(long)]
     force: bool,
+    /// Confirm the rules that delete more recordings than before, without a question
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -55,6 +58,7 @@ impl Apply {
             file: None,
             dry_run: false,
             force: false,
+            yes: false,
             target: Target::of(config),
         };
         Ok(this.apply(Some(text), false)? == ExitCode::SUCCESS)
@@ -112,7 +116,7 @@ impl Apply {
             complain(&printable(problem));
         }
         if answer.committed
-            && let Err(error) = crate::retention::Retention::after_apply(self.target)
+            && let Err(error) = crate::retention::Retention::after_apply(self.target, self.yes)
         {
             complain(&printable(&format!(
                 "The configuration is applied. About the deletion of recordings: {error:#}"

@@ -5,6 +5,7 @@
 //! for the subcommands return false if they have reported a failure, which gives the exit code 1.
 
 mod restore;
+pub(crate) mod take_over;
 mod text;
 
 use std::ffi::OsStr;
@@ -48,7 +49,7 @@ pub struct Hold {
     /// Files or directories on the mount of the active node; the files may be only in the archive
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<PathBuf>,
-    /// Why, such as the number of a case. It is recorded in the event history
+    /// The reason of the hold, such as the number of a case. It is recorded in the event history
     #[arg(long, value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
@@ -108,7 +109,8 @@ Examples:
     /// Remove recordings for good, with their kept versions, saved headers and archived copies
     ///
     /// This cannot be undone. Without --yes, it only shows what it would remove, and exits with 1. If a recording is
-    /// refused, for example because it is open, nothing is removed.
+    /// refused, for example because it is open, nothing is removed. A file that may be a prompt is removed only if it
+    /// is named itself.
     ///
     /// It removes and reports one recording at a time. Ctrl-C ends it after the one that it has begun.
     #[command(after_help = "Example:\n  holdfast recordings purge --yes /srv/holdfast/recordings/call.wav")]
@@ -137,12 +139,15 @@ Examples:
     /// recordings that are there now.
     #[command(after_help = "Example:\n  holdfast recordings hold --reason case-1234 /srv/holdfast/recordings/call.wav")]
     Hold(Hold),
-    /// End the legal hold of recordings, whatever its reasons were. Those that have expired are then deleted
+    /// End one reason of a legal hold. A recording that has no other, and has expired, is then deleted
+    ///
+    /// Give the reason as it was given to `hold`. Another text is accepted only if the recordings have a single reason.
     #[command(
-        after_help = "Example:\n  holdfast recordings release --reason settled /srv/holdfast/recordings/call.wav"
+        after_help = "Example:\n  holdfast recordings release --reason case-1234 /srv/holdfast/recordings/call.wav"
     )]
     Release(Hold),
     Retention(crate::retention::Retention),
+    TakeOver(take_over::TakeOver),
     /// Read the archive, and list the recordings in it that the cluster does not know
     ///
     /// The daemon does this automatically when it first uses an archive. Nothing is deleted.
@@ -194,21 +199,24 @@ impl Recordings {
                 }
                 Self::Hold(arguments) => hold(arguments, false).await,
                 Self::Release(arguments) => hold(arguments, true).await,
-                Self::Retention(retention) => {
-                    // This command starts runtimes of its own, which it cannot do on this runtime's thread.
-                    let outcome = tokio::task::spawn_blocking(move || retention.run())
-                        .await
-                        .unwrap_or_else(|panic| Err(panic.into()));
-                    if let Err(error) = &outcome {
-                        complain(&escape::printable(&format!("holdfast: {error:#}")));
-                    }
-                    Ok(outcome.is_ok())
-                }
+                Self::Retention(retention) => Ok(with_questions(move || retention.run()).await),
+                Self::TakeOver(take_over) => Ok(with_questions(move || take_over.run()).await),
                 Self::Reindex { new_archive, target } => reindex(&Active::connect(&target).await?, new_archive).await,
             }
         })?;
         Ok(ExitCode::from(u8::from(!has_succeeded)))
     }
+}
+
+/// Runs a command that starts runtimes of its own between its questions, which it cannot do on a runtime's thread.
+/// Returns false after a failure, which it has reported.
+async fn with_questions(command: impl FnOnce() -> anyhow::Result<()> + Send + 'static) -> bool {
+    let outcome = tokio::task::spawn_blocking(command).await;
+    let outcome = outcome.unwrap_or_else(|panic| Err(panic.into()));
+    if let Err(error) = &outcome {
+        complain(&escape::printable(&format!("holdfast: {error:#}")));
+    }
+    outcome.is_ok()
 }
 
 /// The connection to this node's daemon, which is known to be the active one.
@@ -394,16 +402,24 @@ async fn hold(Hold { paths, reason, target }: Hold, release: bool) -> Result<boo
         )
         .await?;
     let mut changed = 0;
+    let mut still_held = 0;
     let mut has_succeeded = true;
     while let Some(item) = active.next(&mut items).await? {
         has_succeeded &= !active.has_failed(&item);
         changed += u64::from(item.changed);
+        still_held += u64::from(item.stays_held);
     }
     print(&format!(
         "{} {}.\n",
         if release { "Released" } else { "Held" },
         words::count(changed, "recording")
     ))?;
+    if still_held > 0 {
+        print(&format!(
+            "Still held for other reasons: {}.\n",
+            words::count(still_held, "recording")
+        ))?;
+    }
     Ok(has_succeeded)
 }
 

@@ -16,6 +16,7 @@ use holdfast_fuse_mount::recordings::session::Session;
 use holdfast_logging::escape::escape;
 use holdfast_proto::recordings::ExpiryPolicy;
 use holdfast_recordings::active::{Active as _, lock};
+use holdfast_recordings::archiver::twice;
 use holdfast_recordings::internal::{Stuck, Survey};
 use holdfast_recordings::policy::{self, Deadline, Permit, Timekeeper};
 use holdfast_recordings::purge::{Outcome, Purge};
@@ -154,7 +155,7 @@ pub(super) async fn run(session: &Session, inputs: &RetentionInputs) {
                 if due_ms == 0 {
                     report_failure(None);
                 }
-                let failure = expirer.round(&policy, until).await.err();
+                let failure = twice(async || expirer.round(&policy, until).await).await.err();
                 due_ms = session.boottime_ms()
                     + (policy.period_ms / 20).min(if failure.is_some() {
                         RETRY_MS_MAX

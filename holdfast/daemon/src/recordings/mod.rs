@@ -13,6 +13,7 @@ mod preview;
 mod purge;
 mod retention;
 mod service;
+mod sharing;
 mod tally;
 mod threads;
 
@@ -32,12 +33,14 @@ use holdfast_proto::control::{ArchiveCensus, Failover, Notice, RecordingsStatus}
 use holdfast_proto::recordings::Interruption;
 use holdfast_recordings::active::{Active as _, lock};
 use holdfast_recordings::archiver;
+use holdfast_recordings::catalog::Listed;
 use holdfast_replicator::Handle;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::write::epoch::RoleEpoch;
 
+use sharing::Sharing;
 use threads::{OnPanic, Threads};
 
 const TICK: Duration = Duration::from_millis(500);
@@ -56,6 +59,7 @@ pub(crate) struct Sessions {
     settings: ReadSettings,
     on_panic: OnPanic,
     retention_inputs: RetentionInputs,
+    sharing: Sharing,
     running: Mutex<Option<Running>>,
 }
 
@@ -72,6 +76,10 @@ impl Sessions {
             node_name,
             settings,
             on_panic,
+            sharing: Sharing {
+                peers: Arc::clone(&retention_inputs.peers),
+                control: tokio::runtime::Handle::current(),
+            },
             retention_inputs,
             running: Mutex::default(),
         }
@@ -139,9 +147,10 @@ impl Sessions {
             expiry::run(&expiry_session, &retention_inputs).await;
         });
         let on_panic = Arc::clone(&self.on_panic);
-        running
-            .threads
-            .keep_running("recordings", async move || run_upkeep(&session, &on_panic).await);
+        let sharing = self.sharing.clone();
+        running.threads.keep_running("recordings", async move || {
+            run_upkeep(&session, &on_panic, &sharing).await;
+        });
         *lock(&self.running) = Some(running);
     }
 
@@ -177,7 +186,7 @@ impl Sessions {
 }
 
 /// Runs the periodic maintenance of the recordings (`Upkeep`), and an archiver for the configured archive.
-async fn run_upkeep(session: &Arc<Session>, on_panic: &OnPanic) {
+async fn run_upkeep(session: &Arc<Session>, on_panic: &OnPanic, sharing: &Sharing) {
     let mut upkeep = Upkeep::new(Arc::clone(session));
     let mut archiving = Threads::new(on_panic);
     let mut last_error = String::new();
@@ -189,7 +198,11 @@ async fn run_upkeep(session: &Arc<Session>, on_panic: &OnPanic) {
                 let census_session = Arc::clone(session);
                 let session = Arc::clone(session);
                 archiving.keep_running("archive-census", async move || census::run(&census_session).await);
-                archiving.keep_running("archive", async move || archiver::run(&*session, archive.clone()).await);
+                let sharing = sharing.clone();
+                archiving.keep_running("archive", async move || {
+                    let outlasts_node = async |listed: &Listed| sharing.outlasts_node(&archive, listed).await;
+                    archiver::run(&*session, archive.clone(), outlasts_node).await;
+                });
             }
         });
         // An error is logged only if the node still serves after it, and only if it differs from the last one.

@@ -9,6 +9,7 @@ use holdfast_fuse_mount::recordings::session::{Session, describe_copy};
 use holdfast_proto::recordings::{Item, PurgeRequest, State};
 use holdfast_recordings::active::Active as _;
 use holdfast_recordings::archive::{Archive, current, holds};
+use holdfast_recordings::prompts::Prompts;
 use holdfast_recordings::purge::{Choice, Outcome, Purge};
 use holdfast_recordings::store;
 use tokio::sync::{RwLockReadGuard, mpsc};
@@ -42,7 +43,8 @@ pub(super) async fn purge(
     let choice = request.id.as_deref().map_or(choice, Choice::Id);
     let mut purge = {
         let _shared = work.catalog.read().await;
-        Purge::select(session, &request.paths, choice)?
+        let prompts = Prompts::new(session.settings().archive.as_ref());
+        Purge::select(session, &request.paths, choice, &prompts)?
     };
     // Check the whole selection before the first removal, so that a refusal leaves everything in place.
     let mut archives = archives(session, &purge).await.context("nothing was removed")?;
@@ -50,6 +52,10 @@ pub(super) async fn purge(
         .check(session, &Vec::from_iter(&archives), request.forget_unreachable)
         .await?;
     let refused = !refusals.is_empty();
+    for item in purge.take_spared().filter(|_| !refused).map(describe) {
+        tally.note_failure(&item.failure);
+        send(sender, item).await?;
+    }
     if refused || request.dry_run {
         for outcome in if refused { refusals } else { purge.preview(session)? } {
             let item = Item {
@@ -64,8 +70,7 @@ pub(super) async fn purge(
     if archives.is_empty() && session.settings().archive.is_some() {
         // A selected file may be uploaded before the purge reaches it, so the archive is opened anyway. If it cannot be
         // opened, the purge fails only for such a file.
-        let is_replaced = false;
-        archives.extend(session.attach(is_replaced).await);
+        archives.extend(attach_as_owner(session).await);
     }
     // Remove one recording at a time. The catalog, which lists the archived copies, is locked only for that step, so
     // other work goes on and an interrupted command stops between two recordings.
@@ -102,7 +107,15 @@ pub(super) async fn await_index(session: &Session, may_be_unread: bool) -> Resul
     }
 }
 
-/// Opens the archives that hold the selected copies: the configured one, and each earlier one that can be reached.
+/// Opens the configured archive for a change. It fails if another cluster owns it.
+pub(super) async fn attach_as_owner(session: &Session) -> holdfast_recordings::Result<Archive> {
+    let is_replaced = false;
+    let archive = session.attach(is_replaced).await?;
+    archive.confirm_owner(session).await.map(|()| archive)
+}
+
+/// Opens the archives that hold the selected copies: the configured one, and each earlier one that can be reached and
+/// is still this cluster's.
 pub(super) async fn archives(session: &Session, purge: &Purge) -> Result<Vec<Archive>> {
     // One copy from each archive is enough to find that archive.
     let samples = BTreeMap::from_iter(
@@ -112,14 +125,17 @@ pub(super) async fn archives(session: &Session, purge: &Purge) -> Result<Vec<Arc
     );
     let mut archives = Vec::new();
     if !samples.is_empty() && session.settings().archive.is_some() {
-        let is_replaced = false;
-        archives.push(session.attach(is_replaced).await?);
+        archives.push(attach_as_owner(session).await?);
     }
     for copy in samples.into_values() {
         for (known, settings) in session.origins(copy)? {
             if !archives.iter().any(|archive| holds(&archive.known, copy)) {
                 // A failure is only logged, because the purge refuses a copy whose archive is not in the list.
-                match async { Archive::open(store::open(&settings)?, known).await }.await {
+                let open = async {
+                    let archive = Archive::open(store::open(&settings)?, known).await?;
+                    archive.confirm_owner(session).await.map(|()| archive)
+                };
+                match open.await {
                     Ok(archive) => archives.push(archive),
                     Err(error) => tracing::warn!(url = copy.url, %error, "cannot open an earlier archive"),
                 }

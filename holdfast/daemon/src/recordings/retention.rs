@@ -1,4 +1,4 @@
-//! Answers `holdfast recordings hold`, `release` and `retention`, and tells a restore what has been purged.
+//! Answers `holdfast recordings hold`, `release`, `retention` and `take-over`, and tells a restore what has been purged.
 //!
 //! A legal hold keeps a recording from expiring or being purged. The *catalog* is the cluster's list of archived
 //! copies. A *reindex* reads the archive's own index, and adds the copies that the catalog lacks.
@@ -9,20 +9,23 @@ use anyhow::{Context as _, Result, ensure};
 use holdfast_fuse_mount::recordings::session::Session;
 use holdfast_proto::recordings::retention_server::Retention;
 use holdfast_proto::recordings::{
-    DeletionsRequest, ExpiryPolicy, HoldRequest, Item, LegalHold, Piece, ReviewRequest, Reviewed,
+    DeletionsRequest, ExpiryPolicy, FindCopyRequest, FoundCopy, HoldRequest, Item, LegalHold, Piece, ReviewRequest,
+    Reviewed, TakeOverRequest, TakenOver,
 };
 use holdfast_recordings::active::{Active as _, lock};
+use holdfast_recordings::hold::as_reason;
 use holdfast_recordings::internal::Survey;
 use holdfast_recordings::policy::{self, Deadline};
-use holdfast_recordings::purge::Purge;
-use holdfast_recordings::{Error, Volume as _, carried, deletions, is_within};
+use holdfast_recordings::purge::{Edited, HoldEdit, Purge};
+use holdfast_recordings::{Error, Volume as _, carried, catalog, deletions, is_within};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
 use super::expiry::{RetentionInputs, configured_policy, describe_stuck};
-use super::purge::{REINDEX_WITHIN, await_index};
+use super::purge::{REINDEX_WITHIN, attach_as_owner, await_index};
 use super::service::{Answers, RecordingsService, send};
+use super::sharing;
 use super::tally::Tally;
 
 /// A legal hold waits this long for the upload of a call that has just ended.
@@ -53,6 +56,7 @@ impl Retention for RetentionService {
     type HoldStream = Answers<Item>;
     type ReviewStream = Answers<Reviewed>;
     type DeletionsStream = Answers<Piece>;
+    type TakeOverStream = Answers<TakenOver>;
 
     async fn hold(&self, request: Request<HoldRequest>) -> Result<Response<Answers<Item>>, Status> {
         let inputs = self.admit(&request)?;
@@ -104,6 +108,46 @@ impl Retention for RetentionService {
             Ok(())
         })
     }
+
+    async fn take_over(&self, request: Request<TakeOverRequest>) -> Result<Response<Answers<TakenOver>>, Status> {
+        self.admit(&request)?;
+        let tally = Tally::new(&request, "took over");
+        let dry_run = request.into_inner().dry_run;
+        self.0.answer(move |session, sender| async move {
+            let answer = async {
+                let other_owner = take_over(&session, dry_run, &tally).await?;
+                send(&sender, TakenOver { other_owner }).await
+            };
+            let result = answer.await;
+            tally.finish(result)
+        })
+    }
+
+    async fn find_copy(&self, request: Request<FindCopyRequest>) -> Result<Response<FoundCopy>, Status> {
+        let current = self.admit(&request)?.live.current();
+        let settings = current.config.recordings.archive.as_ref();
+        Ok(Response::new(sharing::find(settings, request.into_inner()).await))
+    }
+}
+
+/// Makes this cluster the owner of the configured archive. Returns the description of the other cluster that has owned
+/// it, or nothing if there was none.
+async fn take_over(session: &Session, dry_run: bool, tally: &Tally) -> Result<String> {
+    if session.settings().archive.is_none() {
+        return Ok(String::new());
+    }
+    let is_replaced = false;
+    let archive = session.attach(is_replaced).await?;
+    let other_owner = match archive.confirm_owner(session).await {
+        Err(Error::NotOwner(other)) => other,
+        outcome => return Ok(outcome.map(|()| String::new())?),
+    };
+    if !dry_run {
+        let _no_purge = session.work().indexing.write().await;
+        archive.take_over(session, &tokio::task::yield_now).await?;
+        tally.changed.set(catalog::within(session, b"").count() as u64);
+    }
+    Ok(other_owner)
 }
 
 /// Sets or releases the legal hold on the recordings at the request's paths, and sends an item for each.
@@ -114,7 +158,7 @@ async fn hold(
     sender: &mpsc::Sender<Item>,
     tally: &Tally,
 ) -> Result<()> {
-    let reason = request.reason.trim().to_owned();
+    let reason = as_reason(&request.reason);
     ensure!(
         (1..=REASON_BYTES_MAX).contains(&reason.len()),
         "--reason: expected 1 to {REASON_BYTES_MAX} bytes of text"
@@ -122,13 +166,7 @@ async fn hold(
     // Check all preconditions before the first change. A node with an older release would ignore a hold once it becomes
     // active.
     inputs.ensure_holds_are_known(session)?;
-    let hold = (!request.release).then(|| LegalHold {
-        reason,
-        unix_ms: session.unix_ms(),
-    });
-    let is_replaced = false;
-    let archive = session
-        .attach(is_replaced)
+    let archive = attach_as_owner(session)
         .await
         .context("a hold is kept in the archive, so nothing was changed")?;
     let may_be_unread = false;
@@ -147,36 +185,46 @@ async fn hold(
         }
         sleep(Duration::from_secs(1)).await;
     };
-    let report = async |path, outcome: Result<bool, Error>| {
-        let changed = outcome.as_ref().is_ok_and(|was_held| *was_held || !request.release);
-        let failure = outcome.err().map(|error| error.to_string()).unwrap_or_default();
-        tally.note(changed, &failure);
-        send(
-            sender,
-            Item {
-                path,
-                changed,
-                failure,
-                ..Item::default()
-            },
-        )
-        .await
+    let edit = match request.release {
+        true => HoldEdit::End(selected.reason_to_end(session, &request.paths, &reason)?),
+        false => HoldEdit::Add(LegalHold {
+            reason,
+            unix_ms: session.unix_ms(),
+        }),
+    };
+    let report = async |path, outcome: Result<Edited, Error>| {
+        let mut item = Item {
+            path,
+            ..Item::default()
+        };
+        match outcome {
+            Ok(edited) => {
+                item.changed = edited.is_changed;
+                item.stays_held = request.release && edited.hold.is_some();
+            }
+            Err(error) => item.failure = error.to_string(),
+        }
+        tally.note(item.changed, &item.failure);
+        send(sender, item).await
     };
     // A restore may have imported holds whose recordings were not restored. Those are released too.
-    let released = if request.release {
-        carried::release(session, &request.paths)?
-    } else {
-        Vec::new()
+    let released = match &edit {
+        HoldEdit::End(reason) => carried::release(session, &request.paths, reason)?,
+        HoldEdit::Add(_) => Vec::new(),
     };
     // A path without recordings is an error, unless such an imported hold was just released there.
     for path in request.paths.iter().filter(|path| !selected.has_any_within(path)) {
         let was_held = released.iter().any(|released| is_within(released, path));
-        report(path.clone(), was_held.then_some(true).ok_or(Error::NoSuchRecording)).await?;
+        let edited = Edited {
+            is_changed: true,
+            hold: None,
+        };
+        report(path.clone(), was_held.then_some(edited).ok_or(Error::NoSuchRecording)).await?;
     }
     // Change one recording at a time. Nothing else may change the catalog or the archive during that step.
     loop {
         let exclusive = session.work().catalog.write().await;
-        let Some((path, outcome)) = selected.hold_next(session, &archive, hold.as_ref()).await else {
+        let Some((path, outcome)) = selected.hold_next(session, &archive, &edit).await else {
             return Ok(());
         };
         drop(exclusive);

@@ -10,7 +10,7 @@ use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::{ChangeRequest, CheckRequest, OrderRequest, SwitchoverRequest, WaitingOrder};
 use holdfast_proto::failover::DrillRequest;
 use holdfast_proto::recordings::{
-    FetchRequest, HoldRequest, PurgeRequest, ReindexRequest, RepairRequest, ReviewRequest,
+    FetchRequest, HoldRequest, PurgeRequest, ReindexRequest, RepairRequest, ReviewRequest, TakeOverRequest,
 };
 use holdfast_proto::recovery::ConfirmRequest;
 use holdfast_proto::setup::{BackupSettings, DismissRequest, MigrateRequest, RestartRequest, backup_settings::Stage};
@@ -118,6 +118,10 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             ReviewRequest::decode(bytes).ok()?.confirmed?;
             command("recordings retention")
         }),
+        "recordings.Retention/TakeOver" => CommandOfAnyNode(|bytes| {
+            TakeOverRequest::decode(bytes).ok().filter(|request| !request.dry_run)?;
+            command("recordings take-over")
+        }),
         "setup.Machine/SetUpBackups" => CommandOfAnyNode(|bytes| {
             BackupSettings::decode(bytes)
                 .ok()
@@ -194,6 +198,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
         | "recordings.Recordings/List"
         | "backups.Holds/Export"
         | "recordings.Retention/Deletions"
+        | "recordings.Retention/FindCopy"
         | "repair.Repair/Block"
         | "repair.Repair/Examine"
         | "repair.Repair/Value"

@@ -12,16 +12,17 @@ use holdfast_proto::recordings::{ExpiryPolicy, LegalHold};
 
 use super::seams::Cluster;
 use super::world::{Node, World};
-use super::{MUTATION, Mutation, SEEDS, now};
+use super::{MUTATION, Mutation, SEEDS, now, prompts};
 use crate::archive::Archive;
 use crate::policy::{self, Deadline, PLAUSIBLE_FROM_MS, Permit, Timekeeper};
 use crate::purge::expired::Survey;
-use crate::purge::{Choice, Outcome, Purge};
+use crate::purge::{Choice, HoldEdit, Outcome, Purge};
 use crate::{File, Result, Volume as _, carried, catalog, deletions};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 const STEPS: usize = 250;
+const CASES: [&str; 2] = ["case 1", "case 2"];
 /// Seeds that have found bugs, and therefore always run.
 const KEPT_SEEDS: [u64; 1] = [2473];
 
@@ -35,8 +36,10 @@ struct Site {
     confirmed_ms: Option<u64>,
     /// When the upload of each content was first tried.
     uploaded: BTreeMap<Bytes, u64>,
-    /// The contents that are under a legal hold.
-    held: BTreeSet<Bytes>,
+    /// The contents that are under a legal hold, each with every case for which it is held.
+    held: BTreeSet<(Bytes, &'static str)>,
+    /// The cases whose reasons the cluster has been given since its last restore.
+    known_cases: BTreeSet<&'static str>,
     /// The contents that a purge or an expiry has begun to remove. A restore may leave them out.
     touched: BTreeSet<Bytes>,
     /// The paths and hashes that were reported as removed since the backup. A restore must leave them out.
@@ -45,6 +48,31 @@ struct Site {
     backup: (u64, Vec<(File, Node)>),
     /// The holds and retention times in the last backup.
     carried: CarriedList,
+}
+
+impl Cluster {
+    fn edit_holds(&self, archive: &Archive, mut selected: Purge, edit: &HoldEdit) -> Result<()> {
+        while let Some((_, outcome)) = now(selected.hold_next(self, archive, edit)) {
+            outcome?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_hold(&self, archive: &Archive, path: Bytes, case: &str) -> Result<()> {
+        let hold = LegalHold {
+            reason: case.to_owned(),
+            unix_ms: 1,
+        };
+        self.edit_holds(archive, Purge::select_for_hold(self, &[path])?, &HoldEdit::Add(hold))
+    }
+
+    fn release_hold(&self, archive: &Archive, text: &str) -> Result<()> {
+        let everything = &[Bytes::new()];
+        let selected = Purge::select_for_hold(self, everything)?;
+        let reason = selected.reason_to_end(self, everything, text)?;
+        carried::release(self, everything, &reason)?;
+        self.edit_holds(archive, selected, &HoldEdit::End(reason))
+    }
 }
 
 impl Site {
@@ -85,7 +113,8 @@ impl Site {
     fn check_deletions(&mut self, is_expiry: bool, work: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
         let (before, outcome) = (self.contents(), work(self));
         for (path, content) in before.difference(&self.contents()) {
-            assert!(!self.held.contains(content), "rule 9: {content:?} at {path:?} was held");
+            let is_held = self.held.iter().any(|(held, _)| held == content);
+            assert!(!is_held, "rule 9: {content:?} at {path:?} was held");
             if is_expiry {
                 let age_ms = self.cluster.world().now_ms - self.uploaded[content];
                 assert!(
@@ -167,21 +196,22 @@ impl Site {
         self.check_deletions(true, |site| site.remove(archive, purge))
     }
 
-    fn set_hold(&self, archive: &Archive, path: Bytes, hold: Option<&LegalHold>) -> Result<()> {
-        let mut selected = Purge::select_for_hold(&self.cluster, &[path])?;
-        while let Some((_, outcome)) = now(selected.hold_next(&self.cluster, archive, hold)) {
-            outcome?;
-        }
-        Ok(())
+    /// Ends the hold of one case on all recordings.
+    fn release(&mut self, archive: &Archive, case: &str) -> Result<()> {
+        self.held.retain(|(_, held_for)| *held_for != case);
+        self.cluster.release_hold(archive, case)
     }
 
     fn hold(&mut self, archive: &Archive, ino: usize) -> Result<()> {
         if let Some(file) = self.cluster.file(ino as u64)?.filter(|file| file.is_recording) {
-            self.set_hold(archive, file.path, Some(&LegalHold::default()))?;
+            let case = CASES[self.cluster.world().random_below(CASES.len())];
+            self.cluster.add_hold(archive, file.path, case)?;
+            self.known_cases.insert(case);
             let (world, copies) = (self.cluster.0.borrow(), self.cluster.copies());
             // A restore can make two recordings of one content, and only one of them is held.
             let is_unique = copies.iter().filter(|listed| Some(listed.hash) == file.seal).count() == 1;
-            self.held.extend(is_unique.then(|| world.nodes[ino].content.clone()));
+            self.held
+                .extend(is_unique.then(|| (world.nodes[ino].content.clone(), case)));
         }
         Ok(())
     }
@@ -237,7 +267,8 @@ impl Site {
         }
         drop(world);
         carried::import(cluster, &self.carried).unwrap();
-        cluster.without_faults(|archive| assert!(now(archive.reindex(cluster)).unwrap().1.is_empty()));
+        cluster.take_archive_over();
+        self.known_cases.clear();
         // A file that comes back at another path than its copy's is a recording of its own.
         let copies = cluster.copies();
         for (path, content) in self.contents() {
@@ -246,7 +277,7 @@ impl Site {
                     .iter()
                     .any(|listed| listed.path == path && blake3::hash(&content) == listed.hash)
             }) {
-                self.held.remove(&content);
+                self.held.retain(|(held, _)| *held != content);
             }
         }
         // The daemon scans the files before users get to them.
@@ -265,8 +296,8 @@ impl Site {
         (self.confirmed_ms, self.backup, self.deleted) = Default::default();
         drop(world);
         carried::import(&self.cluster, &list)?;
-        self.cluster
-            .without_faults(|archive| drop(now(archive.reindex(&self.cluster)).unwrap()));
+        self.cluster.take_archive_over();
+        self.known_cases.clear();
         self.cluster.sync()
     }
 
@@ -279,7 +310,7 @@ impl Site {
             world.random_below(4),
         );
         world.fuel = if world.random_below(6) == 0 {
-            world.random_below(24) as u32
+            world.random_below(28) as u32
         } else {
             u32::MAX
         };
@@ -318,13 +349,12 @@ impl Site {
                 self.cluster.world().clock_ahead_ms = [87_600, -87_600, back, 20][amount] * HOUR_MS.cast_signed();
             }
             74..77 => self.period_ms = DAY_MS << amount,
-            77..83 => self.hold(archive, ino)?,
-            83 => {
-                self.held.clear();
-                self.set_hold(archive, Bytes::new(), None)?;
-            }
+            77..82 => self.hold(archive, ino)?,
+            // The operator releases a case that this cluster has held something for, possibly a second time.
+            82..84 if self.known_cases.contains(CASES[amount % 2]) => self.release(archive, CASES[amount % 2])?,
+            82..84 => {}
             84..89 => self.check_deletions(false, |site| {
-                site.remove(archive, Purge::select(&site.cluster, &[path], Choice::All)?)
+                site.remove(archive, Purge::select(&site.cluster, &[path], Choice::All, &prompts())?)
             })?,
             89..93 => self.check_deletions(false, |site| {
                 site.cluster
@@ -364,8 +394,15 @@ impl Site {
         drop(world);
         let archive = &self.cluster.attach()?;
         files.iter().try_for_each(|ino| self.upload(archive, *ino))?;
-        self.set_hold(archive, Bytes::new(), None)?;
-        (self.held, self.confirmed_ms) = (BTreeSet::new(), Some(self.period_ms));
+        // The first release is refused if only the second case is left.
+        for case in CASES {
+            let outcome = self.release(archive, case);
+            assert!(
+                matches!(outcome, Ok(()) | Err(crate::Error::WhichReason(_))),
+                "{outcome:?}"
+            );
+        }
+        self.confirmed_ms = Some(self.period_ms);
         policy::confirm(&self.cluster, &self.wanted(archive))?;
         self.expire(archive, None)?;
         self.cluster.world().now_ms += self.period_ms + DAY_MS;
@@ -415,6 +452,7 @@ fn run(seed: u64) -> Option<String> {
             confirmed_ms: None,
             uploaded: BTreeMap::new(),
             held: BTreeSet::new(),
+            known_cases: BTreeSet::new(),
             touched: BTreeSet::new(),
             deleted: BTreeSet::new(),
             backup: (0, Vec::new()),
@@ -456,6 +494,8 @@ fn a_mutation_of_each_rule_is_found() {
         (Mutation::IgnoreHolds, "rule 9"),
         (Mutation::HoldOnlyInCatalog, "rule 9"),
         (Mutation::DropCarriedHolds, "rule 9"),
+        (Mutation::ReleaseEveryReason, "rule 9"),
+        (Mutation::RepeatEndsTheNextReason, "rule 9"),
         (Mutation::ForgetDeletions, "came back"),
         (Mutation::OmitByName, "was left out"),
     ] {

@@ -1,11 +1,12 @@
 //! Runs the core through random histories, and checks the numbered rules in `lib.rs` after each step.
 //!
 //! `world` has the simulated state, and `seams` implements `Volume` and `Store` on it. This file and `purge` check
-//! rules 1 to 7, and `expiry` checks the others.
+//! rules 1 to 7, `expiry` checks rules 8 to 11, and `owner` rule 12.
 //!
 //! `HOLDFAST_MODEL_SEEDS=FROM..TO` selects other seeds than the default ones.
 
 mod expiry;
+mod owner;
 mod purge;
 mod seams;
 mod world;
@@ -20,6 +21,7 @@ use holdfast_proto::recordings::{ArchivedCopy, FileRecord, KnownArchive};
 
 use crate::archive::Archive;
 use crate::catalog::{self, Listed, put};
+use crate::prompts::Prompts;
 use crate::retention::{Retention, note_use};
 use crate::{Result, Volume as _};
 use seams::{Cluster, Share};
@@ -49,6 +51,11 @@ pub(crate) enum Mutation {
     ForgetDeletions,
     OmitByName,
     DropCarriedHolds,
+    ReleaseEveryReason,
+    RepeatEndsTheNextReason,
+    IgnoreTheOwner,
+    TrustACopiedRecord,
+    TakeOverWithOldHolds,
 }
 
 thread_local!(static MUTATION: Cell<Option<Mutation>> = const { Cell::new(None) });
@@ -62,6 +69,13 @@ impl Mutation {
 /// Runs a future of the core, which completes at once in the simulation.
 fn now<T>(work: impl Future<Output = T>) -> T {
     work.now_or_never().expect("the simulated world never waits")
+}
+
+fn prompts() -> Prompts {
+    Prompts {
+        mixed: vec!["mixed".into()],
+        include: vec!["mixed/**/call.*".parse().unwrap()],
+    }
 }
 
 impl Cluster {
@@ -104,6 +118,7 @@ impl Cluster {
     fn without_faults(&self, work: impl FnOnce(&Archive)) {
         let mut world = self.world();
         (world.is_fault_free, world.is_unmounted, world.fuel) = (true, false, u32::MAX);
+        world.is_standby_down = false;
         drop(world);
         work(&self.attach().expect("rule 2: the archive is recognized"));
         self.world().is_fault_free = false;
@@ -119,10 +134,22 @@ impl Cluster {
     fn expire(&self, archive: &Archive, ino: usize) -> Result<()> {
         let retention = Retention {
             period_ms: PERIOD_MS,
-            mixed: vec!["mixed".into()],
-            include: vec!["mixed/**/call.*".parse().unwrap()],
+            prompts: prompts(),
         };
-        now(archive.expire(self, &retention, ino as u64)).map(drop)
+        let outlasts_node = async |_: &Listed| Ok(!self.world().is_standby_down);
+        now(archive.expire(self, &retention, ino as u64, &outlasts_node)).map(drop)
+    }
+
+    fn reindex(&self, archive: &Archive) -> Result<(u64, Vec<(String, crate::Error)>)> {
+        now(archive.read_index(self, &async || {}))
+    }
+
+    /// Does what the operator of a restored cluster does with the archive.
+    fn take_archive_over(&self) {
+        self.without_faults(|archive| {
+            assert!(self.reindex(archive).unwrap().1.is_empty());
+            now(archive.take_over(self, &async || {})).unwrap();
+        });
     }
 
     /// Records the use of the files that were opened, as the daemon does periodically.
@@ -249,16 +276,17 @@ impl Cluster {
         world.versions.clear();
         (world.addresses, world.address) = (vec![disk], 0);
         drop(world);
-        self.without_faults(|archive| assert!(now(archive.reindex(self)).unwrap().1.is_empty()));
+        self.take_archive_over();
     }
 
     /// Performs one random action. One in four has so little `fuel` that the daemon may crash during it.
     fn step(&self) -> Result<()> {
         let mut world = self.world();
         let (choice, ino) = (world.random_below(100), world.any_file().unwrap_or(0));
+        world.is_standby_down = world.random_below(10) == 0;
         world.is_unmounted &= world.random_below(6) > 0;
         world.fuel = if world.random_below(4) == 0 {
-            world.random_below(16) as u32
+            world.random_below(20) as u32
         } else {
             u32::MAX
         };
@@ -279,7 +307,7 @@ impl Cluster {
             95..97 => self.world().damage(),
             97..99 => {
                 self.world().change_archive();
-                self.without_faults(|archive| drop(now(archive.reindex(self))));
+                self.without_faults(|archive| drop(self.reindex(archive)));
             }
             _ => self.lose_records(),
         }
@@ -439,7 +467,8 @@ fn a_purge_keeps_an_object_that_an_upload_has_adopted_since_the_plan() {
             cluster.upload(archive, first).unwrap();
             cluster.world().nodes[first].entry = None;
             let mut purge =
-                crate::purge::Purge::select(&cluster, &["calls".into()], crate::purge::Choice::All).unwrap();
+                crate::purge::Purge::select(&cluster, &["calls".into()], crate::purge::Choice::All, &prompts())
+                    .unwrap();
             let second = record(2);
             cluster.upload(archive, second).unwrap();
             cluster.world().named = Some(vec![first]);
@@ -454,6 +483,7 @@ fn each_fault_is_found_when_it_is_put_back() {
     for (mutation, violation) in [
         (Mutation::PurgeByName, "the object of another recording"),
         (Mutation::DeletePrompts, "rule 4: deleted"),
+        (Mutation::DeletePrompts, "rule 5: purged"),
         (Mutation::IgnoreRenamedIn, "rule 3"),
         (Mutation::TrustTheAddress, "rule 2"),
         (Mutation::IgnoreRenamedDirectories, "rule 1"),

@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::now;
 use super::seams::{Cluster, Share};
 use super::world::{Node, World};
+use super::{now, prompts};
 use crate::archive::{self, Archive};
 use crate::purge::{Choice, Outcome, Purge};
 use crate::{Error, Result, catalog, is_within};
@@ -25,14 +25,16 @@ impl Cluster {
         // `named` are the files that the purge may remove, and `certain` those that it must remove. `is_certain` leaves
         // out the files that users have deleted, because the daemon may have missed their last rename.
         let is_certain = |node: &Node| node.entry.is_some() || node.moved_to_archive.is_some();
+        // A directory does not name the prompts in it.
+        let is_spared = |at: &Bytes| *at != path && at.starts_with(b"mixed") && at.ends_with(b"prompt.wav");
         let named = Vec::from_iter((0..world.nodes.len()).filter(|ino| match world.path(*ino) {
-            Some(at) => is_within(&at, &path) && world.is_recording(*ino),
+            Some(at) => is_within(&at, &path) && world.is_recording(*ino) && !is_spared(&at),
             None => world.nodes[*ino].all_paths.iter().any(|at| is_within(at, &path)),
         }));
         let is_elsewhere = |node: &Node| {
             node.moved_to_archive
                 .as_ref()
-                .is_some_and(|(at, _)| !is_within(at, &path))
+                .is_some_and(|(at, _)| !is_within(at, &path) || is_spared(at))
         };
         let mut certain = Vec::from_iter(
             named
@@ -80,6 +82,9 @@ impl Cluster {
                 known,
             )));
         }
+        archives
+            .iter()
+            .try_for_each(|archive| now(archive.confirm_owner(self)))?;
         let state = |world: &World| {
             (
                 world.records.clone(),
@@ -90,7 +95,7 @@ impl Cluster {
         };
         let before = self.after_moves(|| state(&self.world()));
         let archives = Vec::from_iter(&archives);
-        let mut purge = Purge::select(self, &[path], choice)?;
+        let mut purge = Purge::select(self, &[path], choice, &prompts())?;
         if !now(purge.check(self, &archives, false))?.is_empty() || dry_run {
             purge.preview(self)?;
             assert!(

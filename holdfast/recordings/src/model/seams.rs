@@ -161,7 +161,10 @@ impl Volume for Cluster {
         } else {
             let content = &world.nodes[ino].content;
             let rule = if world.has(SYSTEM_DISK, content) { 2 } else { 4 };
-            assert!(world.may_expire(ino), "rule 4: deleted {file:?}");
+            assert!(
+                world.may_expire(ino) && !world.is_standby_down,
+                "rule 4: deleted {file:?}"
+            );
             assert!(
                 world.has(world.disk(), content),
                 "rule {rule}: the archive lacks {file:?}"

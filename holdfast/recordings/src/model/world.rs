@@ -70,6 +70,8 @@ pub(super) struct World {
     /// The position of the configured address in `addresses`.
     pub(super) address: usize,
     pub(super) is_unmounted: bool,
+    /// While this is set, no other node can confirm that it sees the archive.
+    pub(super) is_standby_down: bool,
     /// The accesses that are left before the daemon crashes.
     pub(super) fuel: u32,
     /// While this is set, users do not act during accesses to the archive, and the share is not unmounted.
@@ -102,6 +104,7 @@ impl World {
             addresses: vec![1],
             address: 0,
             is_unmounted: false,
+            is_standby_down: false,
             fuel: u32::MAX,
             is_fault_free: false,
             named: None,

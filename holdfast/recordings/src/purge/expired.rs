@@ -87,7 +87,7 @@ impl Survey {
 /// Plans the removal of the expired contents at these paths. The plan needs no `Purge::check`, because a recording that
 /// cannot be removed is left out and does not stop the others.
 pub(crate) fn plan(volume: &impl Volume, paths: &[Bytes], deadline: &Deadline) -> Result<(Purge, Verdicts)> {
-    let (mut purge, mut verdicts) = (Purge::gather(volume, paths, Choice::All, true)?, Verdicts::new());
+    let (mut purge, mut verdicts) = (Purge::gather(volume, paths, Choice::All, None)?, Verdicts::new());
     // A restored file that has not taken over its copies yet would begin a new period if they were removed first. The
     // copies at its path therefore wait.
     let is_unmatched =

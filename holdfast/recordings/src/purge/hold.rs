@@ -1,7 +1,10 @@
 //! Sets or releases a legal hold, which keeps a recording from being deleted. It selects the recordings as a purge or
 //! an expiry of the same paths would, so that the hold covers all that those could remove.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
+use holdfast_logging::escape::printable;
 use holdfast_proto::recordings::LegalHold;
 
 use super::{Choice, Parts, Purge};
@@ -9,12 +12,51 @@ use crate::archive::{Archive, holds};
 use crate::catalog::{self, Listed, put};
 use crate::{Error, Result, Volume, carried, hold, is_within};
 
+/// Stands in for the reason of a hold that an earlier release has put on a recording without an archived copy.
+const UNRECORDED: &str = "unrecorded";
+/// The most reasons that a refusal lists.
+const REASONS_SHOWN: usize = 20;
+
+/// What a command does to the holds of the selected recordings.
+pub enum HoldEdit {
+    Add(LegalHold),
+    /// Ends the one reason that `Purge::reason_to_end` has returned.
+    End(String),
+}
+
+/// What a `HoldEdit` has done to one recording.
+pub struct Edited {
+    /// False if the recording did not have the reason that was to end.
+    pub is_changed: bool,
+    /// The hold that the recording is under now.
+    pub hold: Option<LegalHold>,
+}
+
+impl Parts {
+    /// Returns the recording's hold with all its reasons, wherever they are recorded.
+    fn hold(&self, volume: &impl Volume) -> Result<Option<LegalHold>> {
+        let mut all = Vec::from_iter(self.copies.iter().filter_map(|listed| listed.copy.hold.clone()));
+        for hash in self.contents() {
+            all.extend(carried::hold_of(volume, &hash)?);
+        }
+        for id in self.identities() {
+            all.extend(hold::of_mark(volume, id)?);
+        }
+        if all.is_empty() && self.is_held(volume)? {
+            all.push(LegalHold {
+                reason: UNRECORDED.to_owned(),
+                unix_ms: volume.unix_ms(),
+            });
+        }
+        Ok(hold::union(&all))
+    }
+}
+
 impl Purge {
     /// Finds everything that could expire at these paths. That includes the copies of files that have been moved out of
     /// the directories of recordings.
-    #[doc(hidden)]
     pub fn select_for_hold(volume: &impl Volume, paths: &[Bytes]) -> Result<Self> {
-        Self::gather(volume, paths, Choice::All, true)
+        Self::gather(volume, paths, Choice::All, None)
     }
 
     /// Returns true if a selected recording is at or below the path.
@@ -38,30 +80,51 @@ impl Purge {
         })
     }
 
-    /// Gives the next selected recording this hold, or releases it if `hold` is `None`. Returns the recording's path
-    /// and whether it was held before, or `None` after the last recording.
+    /// Returns the reason that a release of these paths ends. That is `text` if a selected hold has it.
+    ///
+    /// Any other text, such as "settled", ends the only reason that the selection has. That does not apply to a text
+    /// that has ever been a reason, or a repeated release would end the next case.
+    pub fn reason_to_end(&self, volume: &impl Volume, paths: &[Bytes], text: &str) -> Result<String> {
+        let mut all = Vec::from_iter(carried::holds_within(volume, paths)?.iter().map(carried::legal_hold));
+        for parts in self.recordings.values() {
+            all.extend(parts.hold(volume)?);
+        }
+        let reasons = BTreeSet::from_iter(all.iter().flat_map(hold::reasons));
+        let was_reason = volume.get(&hold::reason_key(text))?.is_some();
+        #[cfg(test)]
+        let was_reason = was_reason && !crate::model::Mutation::RepeatEndsTheNextReason.is_on();
+        match reasons.first() {
+            None => Ok(text.to_owned()),
+            Some(_) if reasons.contains(text) => Ok(text.to_owned()),
+            Some(only) if reasons.len() == 1 && !was_reason => Ok((*only).to_owned()),
+            Some(_) => {
+                let quoted = reasons.iter().map(|reason| format!("\"{}\"", printable(reason)));
+                let mut shown = Vec::from_iter(quoted.take(REASONS_SHOWN));
+                if reasons.len() > REASONS_SHOWN {
+                    shown.push("the others in `holdfast recordings list`".to_owned());
+                }
+                Err(Error::WhichReason(shown.join(", ")))
+            }
+        }
+    }
+
+    /// Edits the hold of the next selected recording. Returns its path and the outcome, or `None` after the last one.
     ///
     /// The caller must make sure that nothing else changes the catalog or the archive meanwhile.
     pub async fn hold_next(
         &mut self,
         volume: &impl Volume,
         archive: &Archive,
-        hold: Option<&LegalHold>,
-    ) -> Option<(Bytes, Result<bool>)> {
+        edit: &HoldEdit,
+    ) -> Option<(Bytes, Result<Edited>)> {
         let (_, mut parts) = self.recordings.pop_first()?;
-        let outcome = apply_hold(volume, archive, &mut parts, hold).await;
+        let outcome = apply_hold(volume, archive, &mut parts, edit).await;
         Some((parts.path, outcome))
     }
 }
 
-/// Sets or releases the hold on one recording, and returns whether it was held before. Setting a hold succeeds only
-/// once the archive has it.
-async fn apply_hold(
-    volume: &impl Volume,
-    archive: &Archive,
-    parts: &mut Parts,
-    hold: Option<&LegalHold>,
-) -> Result<bool> {
+/// Edits the hold on one recording. Adding a reason succeeds only once the archive has it.
+async fn apply_hold(volume: &impl Volume, archive: &Archive, parts: &mut Parts, edit: &HoldEdit) -> Result<Edited> {
     // Bring the selection up to date, because the file may have been renamed or uploaded since.
     catalog::follow_directories(volume)?;
     if let Some(file) = &mut parts.file {
@@ -79,9 +142,10 @@ async fn apply_hold(
     }
 
     // Change the cluster's records durably first. The audit of each copy then writes the hold to the archive's index.
-    let was_held = update_records(volume, archive, parts, hold)?;
-    if hold.is_none() && !was_held {
-        return Ok(false);
+    let edited = update_records(volume, archive, parts, edit)?;
+    let is_release = matches!(edit, HoldEdit::End(_));
+    if is_release && !edited.is_changed {
+        return Ok(edited);
     }
     volume.sync()?;
     let mut is_archived = parts.file.is_none() && parts.copies.is_empty();
@@ -93,49 +157,50 @@ async fn apply_hold(
         is_archived |= archive.audit(volume, listed, false).await?
             && parts.file.as_ref().is_none_or(|file| file.seal == Some(listed.hash));
     }
+    // A cluster that has taken the archive over before this point may not have seen the change.
+    archive.confirm_owner(volume).await?;
     match &parts.file {
-        _ if is_archived || hold.is_none() => Ok(was_held),
+        _ if is_archived || is_release => Ok(edited),
         Some(file) if file.is_written => Err(Error::Open),
         _ => Err(Error::NotArchived),
     }
 }
 
-/// Sets or releases the hold in all of the cluster's records of a recording, in one commit. Returns whether it was held
-/// before. If the caller then fails to write the index entries, the next audit does it.
-fn update_records(
-    volume: &impl Volume,
-    archive: &Archive,
-    parts: &mut Parts,
-    hold: Option<&LegalHold>,
-) -> Result<bool> {
+/// Edits the hold in all of the cluster's records of a recording, in one commit. If the caller then fails to write the
+/// index entries, the next audit does it.
+fn update_records(volume: &impl Volume, archive: &Archive, parts: &mut Parts, edit: &HoldEdit) -> Result<Edited> {
     let _editing = volume.edit();
     for listed in &mut parts.copies {
         *listed = catalog::get(volume, &listed.key)?
             .filter(|now| now.copy.recording == listed.copy.recording)
             .ok_or(Error::Changed)?;
     }
-    let was_held = parts.is_held(volume)?;
-    // There is nothing to release, or the file has no copy yet. Such a file gets no hold, because its first copy would
-    // not inherit it.
-    if !was_held && (hold.is_none() || (parts.file.is_some() && parts.copies.is_empty())) {
-        return Ok(false);
+    let before = parts.hold(volume)?;
+    let (reason, after) = match edit {
+        // A file without a copy gets no hold, because its first copy would not inherit it.
+        HoldEdit::Add(new) if before.is_none() && parts.file.is_some() && parts.copies.is_empty() => {
+            (&new.reason, None)
+        }
+        HoldEdit::Add(new) => (&new.reason, hold::union(before.iter().chain([new]))),
+        HoldEdit::End(reason) => (reason, before.as_ref().and_then(|hold| hold::without(hold, reason))),
+    };
+    let is_changed = after != before || (after.is_some() && matches!(edit, HoldEdit::Add(_)));
+    if !is_changed {
+        return Ok(Edited {
+            is_changed,
+            hold: after,
+        });
     }
-    let mut changes = Vec::from_iter(parts.identities().into_iter().map(|id| hold::mark(id, hold.is_some())));
-    if hold.is_none() {
-        changes.extend(parts.contents().map(|hash| (carried::hold_key(&hash), None)));
+
+    let mut changes = vec![(hold::reason_key(reason), Some(Bytes::new()))];
+    changes.extend(parts.identities().into_iter().map(|id| hold::mark(id, after.as_ref())));
+    if matches!(edit, HoldEdit::End(_)) {
+        for hash in BTreeSet::from_iter(parts.contents()) {
+            changes.extend(carried::end_reason(volume, &hash, reason)?);
+        }
     }
     for Listed { key, copy, .. } in &mut parts.copies {
-        // A copy that is held already keeps its hold, and gets the new reason added unless it has that one.
-        copy.hold = match (copy.hold.take(), hold) {
-            (Some(old), Some(new)) if format!("; {}; ", old.reason).contains(&format!("; {}; ", new.reason)) => {
-                Some(old)
-            }
-            (Some(old), Some(new)) => Some(LegalHold {
-                reason: format!("{}; {}", old.reason, new.reason),
-                ..old
-            }),
-            (_, new) => new.cloned(),
-        };
+        copy.hold.clone_from(&after);
         let is_here = holds(&archive.known, copy);
         #[cfg(test)]
         let is_here = is_here && !crate::model::Mutation::HoldOnlyInCatalog.is_on();
@@ -145,5 +210,9 @@ fn update_records(
         }
         changes.push(put(key.clone(), copy));
     }
-    volume.commit(None, changes).map(|()| was_held)
+    volume.commit(None, changes)?;
+    Ok(Edited {
+        is_changed,
+        hold: after,
+    })
 }

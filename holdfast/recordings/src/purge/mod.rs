@@ -11,12 +11,15 @@ pub(crate) mod expired;
 mod hold;
 mod remove;
 
+pub use hold::{Edited, HoldEdit};
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use crate::archive::{Archive, holds};
 use crate::catalog::{self, Listed, copy_id};
+use crate::prompts::Prompts;
 use crate::watch::Watch;
 use crate::{Error, File, Hash, RecordingId, Result, Version, Volume, is_within, names};
 
@@ -130,6 +133,8 @@ pub struct Purge {
     forgets_unreachable: bool,
     /// The reasons found so far for which the whole purge is refused.
     refusals: Vec<Outcome>,
+    /// The paths that the purge leaves, because they may be prompts.
+    spared: BTreeSet<Bytes>,
 }
 
 fn version_id(version: &Version) -> String {
@@ -149,13 +154,21 @@ fn refusal(file: &File) -> Option<Error> {
 }
 
 impl Purge {
-    /// Finds what the paths name. This removes nothing.
-    pub fn select(volume: &impl Volume, paths: &[Bytes], choice: Choice<'_>) -> Result<Self> {
-        Self::gather(volume, paths, choice, false)
+    /// Finds what the paths name. This removes nothing. A directory does not name the `prompts` in it.
+    pub fn select(volume: &impl Volume, paths: &[Bytes], choice: Choice<'_>, prompts: &Prompts) -> Result<Self> {
+        Self::gather(volume, paths, choice, Some(prompts))
+    }
+
+    /// Returns a failure for each file that stays because it may be a prompt.
+    pub fn take_spared(&mut self) -> impl Iterator<Item = Outcome> + use<> {
+        let spared = std::mem::take(&mut self.spared).into_iter();
+        spared.map(|path| Outcome::Failed(path, Error::MayBePrompt))
     }
 
     /// Makes the plan for a purge, an expiry or a legal hold. What stands in the way is collected in `refusals`.
-    fn gather(volume: &impl Volume, paths: &[Bytes], choice: Choice<'_>, is_expiry: bool) -> Result<Self> {
+    /// Only a purge has `prompts`, because the expiry judges each copy itself.
+    fn gather(volume: &impl Volume, paths: &[Bytes], choice: Choice<'_>, prompts: Option<&Prompts>) -> Result<Self> {
+        let is_expiry = prompts.is_none();
         catalog::follow_directories(volume)?;
         // The watch begins before the catalog is read, so that no copy is missed.
         let mut purge = Self {
@@ -188,6 +201,13 @@ impl Purge {
         };
         purge.select_copies(volume, paths, is_named)?;
         purge.select_versions(volume, is_named)?;
+        if let Some(prompts) = prompts.filter(|_| !purge.is_one_content) {
+            purge.recordings.retain(|_, parts| {
+                let is_spared = prompts.may_include(&parts.path) && !named.contains(&parts.path[..]);
+                purge.spared.extend(is_spared.then(|| parts.path.clone()));
+                !is_spared
+            });
+        }
         match choice {
             Choice::Only => purge.refuse_ambiguous(paths),
             Choice::All => {}
@@ -210,7 +230,8 @@ impl Purge {
             );
         }
         for path in absent.into_iter().filter(|_| !is_expiry) {
-            if purge.refusals.is_empty() && !purge.recordings.values().any(|parts| is_within(&parts.path, path)) {
+            let mut found = purge.recordings.values().map(|parts| &parts.path).chain(&purge.spared);
+            if purge.refusals.is_empty() && !found.any(|found| is_within(found, path)) {
                 purge
                     .refusals
                     .push(Outcome::Failed(path.clone(), Error::NoSuchRecording));

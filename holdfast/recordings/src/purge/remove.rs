@@ -45,9 +45,10 @@ impl Purge {
             Ok(()) => self.identify_all(volume, archives, &parts.copies).await,
             Err(error) => Err(error),
         };
-        // What was read counts only if each store still is its archive. Otherwise the whole purge ends.
-        for archive in archives.iter().filter(|_| !parts.copies.is_empty()) {
-            archive.confirm().await?;
+        // What was read counts only if each store still is its archive, and this cluster's. Otherwise the whole purge
+        // ends.
+        for archive in archives {
+            archive.confirm_owner(volume).await?;
         }
         let mut outcomes = Vec::new();
         let deletions = self.deletions(&parts, policy::upload_time(volume)?);

@@ -75,6 +75,18 @@ fn read_label(path: &RootedPath) -> io::Result<Option<Hash>> {
     Ok(parse_label(&text))
 }
 
+/// Returns the type of the file system (as `statfs` has it) on which this node finds the object, or `None` if it finds
+/// no object with this size and label. This blocks for as long as the share hangs.
+pub fn file_system_of(directory: &Path, name: &str, size: u64, label: &[u8]) -> io::Result<Option<u64>> {
+    let path = RootedPath::open_root(directory)?.join(name);
+    let Some(file) = optional(path.open_file(OFlags::RDONLY))? else {
+        return Ok(None);
+    };
+    let is_same = file.metadata()?.len() == size && read_label(&path)?.is_none_or(|found| found == label);
+    let kind = rustix::fs::fstatfs(&file)?.f_type as u64;
+    Ok(is_same.then_some(kind))
+}
+
 /// Deletes what unfinished uploads of an object and its label have left. Such a file is `NAME#1`, but release 0.1.0
 /// (commit af2807b) also used higher numbers.
 fn delete_unfinished(path: &RootedPath) -> io::Result<()> {

@@ -5,6 +5,7 @@ mod http;
 mod s3;
 mod tls;
 
+pub use directory::file_system_of;
 pub use http::Rejection;
 
 use std::time::Duration;
