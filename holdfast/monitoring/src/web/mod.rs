@@ -26,7 +26,8 @@ use holdfast_status::Kind;
 const NICE: i32 = 10;
 /// Certificates and secrets are read this often, and a port that is in use is tried again.
 const REFRESH_EVERY: Duration = Duration::from_secs(2);
-const BACKLOG: u32 = 1024;
+/// This is the kernel's default limit. A client that finds the queue full tries again only after a second.
+const BACKLOG: u32 = 4096;
 
 /// What each connection and request needs.
 #[derive(Clone)]
