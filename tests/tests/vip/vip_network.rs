@@ -146,6 +146,32 @@ fn a_host_that_claims_the_vip_is_named_and_the_phones_are_won_back() {
 }
 
 #[test]
+fn a_standby_that_answers_phones_by_proxy_arp_is_a_conflict() {
+    let lab = lab(LabOptions::default());
+    let active = ready(&lab);
+    let standby = lab.others(active.name())[0];
+    let set = |value: u8| {
+        let script = format!(
+            "cd /proc/sys/net/ipv4; for key in ip_forward conf/eth0/proxy_arp_pvlan; do echo {value} >$key; done"
+        );
+        assert!(
+            standby
+                .command("sh")
+                .unwrap()
+                .args(["-c", &script])
+                .status()
+                .unwrap()
+                .success()
+        );
+    };
+    set(1);
+    wait_problem(&active, "vip-conflict", &["proxy ARP"]);
+    set(0);
+    wait_gone(&active, "! [vip-conflict]");
+    assert_eq!(ready(&lab).name(), active.name());
+}
+
+#[test]
 fn a_rule_that_drops_the_vips_traffic_causes_a_failover() {
     let (lab, first) = lab_with_a_network_for_the_phones();
     ip(&lab, first.name(), &["rule add from 10.78.0.10 blackhole"]);

@@ -4,6 +4,7 @@
 //! non-blocking packet sockets, and leaves the routes to a task on another thread. The *attachment* is the interface on
 //! which the VIP belongs, as `Netlink` has last found it.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use holdfast_config::{Vip, VipAddress};
@@ -37,6 +38,8 @@ pub(crate) struct VipDriver {
     /// The socket for those probes. It is `None` without `may_probe`, and until it could be opened on the VIP's
     /// interface.
     neighbours: Option<Neighbours>,
+    /// This node's own IPv4 address in the VIP's network. It is looked up together with `cached_interface`.
+    own_address: Option<IpAddr>,
     /// The MAC address of the host that has claimed the VIP since the last probe.
     claimant: Option<Mac>,
     /// The last warning, so that one that recurs every few seconds is logged once.
@@ -69,6 +72,7 @@ impl VipDriver {
             may_probe: vip.probe
                 && (address.interface.is_some() || !holdfast_config::is_routed(address.address, address.prefix)),
             neighbours: None,
+            own_address: None,
             claimant: None,
             last_warning: String::new(),
         })
@@ -233,6 +237,11 @@ impl VipDriver {
         match (self.netlink.refresh_attachment().await, self.netlink.known_attachment()) {
             (Ok(name), _) => {
                 self.cached_interface = Some((name.clone(), now));
+                // Only the holder needs the address, so a takeover does not wait for this lookup.
+                self.own_address = None;
+                if self.may_probe && self.netlink.is_held() && self.netlink.address().is_ipv4() {
+                    self.own_address = self.netlink.neighbour_address().await.ok().flatten();
+                }
                 Ok(name)
             }
             // An error of a busy kernel does not mean that the interface is gone.
@@ -251,7 +260,13 @@ impl VipDriver {
         if self.has_link()
             && let Some(neighbours) = &self.neighbours
         {
-            let sent = neighbours.probe();
+            // A host with proxy ARP ignores a probe, but answers phones. So the holder also asks as a phone does. No
+            // other node does that, because such an answer must neither delay a takeover nor pass for the holder's.
+            let as_phone = self.own_address.filter(|_| anew && self.netlink.is_held());
+            let sent = neighbours.probe().and_then(|()| match as_phone {
+                Some(_) => neighbours.ask_from(as_phone),
+                None => Ok(()),
+            });
             self.warn_once(sent);
         }
         events.push(AddressEvent::Asked { other });

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use holdfast_system::interfaces::{Carrier, Link, carrier_of, choose, default_route};
+use holdfast_system::interfaces::{Carrier, Link, address_of, carrier_of, choose, default_route};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 
 use super::lookup::bounds;
@@ -120,6 +120,22 @@ impl Netlink {
         chosen
             .and_then(|carrier| attachment(links, carrier))
             .ok_or_else(missing)
+    }
+
+    /// Returns this node's own address in the VIP's network on the VIP's interface. Another VIP does not count.
+    pub(crate) async fn neighbour_address(&self) -> Result<Option<IpAddr>> {
+        let index = self.attachment.as_ref().map(|attachment| attachment.interface.index);
+        let addresses = self.addresses().await?;
+        let on_interface = addresses.iter().filter(|it| Some(it.header.index) == index);
+        let is_vip = |address: IpAddr| self.siblings.iter().any(|sibling| sibling.address == address);
+        Ok(on_interface
+            .filter_map(address_of)
+            .find(|address| self.is_neighbour(*address) && !is_vip(*address)))
+    }
+
+    /// Returns true if this agent has added the VIP and has not dropped it since.
+    pub(crate) fn is_held(&self) -> bool {
+        self.is_held
     }
 
     /// Returns true for another address in the VIP's network.

@@ -32,7 +32,7 @@ impl Conflict {
     pub(super) fn hear_claim(&mut self, now: Now, mac: String, faults: &mut RaisedFaults) {
         let what = format!("another host, with the MAC address {mac}, is using the VIP");
         let advice = "Phones may reach that host instead of the PBX. Find it in the switch's MAC table and remove the \
-                      address from it. The active node keeps announcing the VIP.";
+                      address from it, or turn its proxy ARP off. The active node keeps announcing the VIP.";
         faults.alarm(now, (Kind::VipConflict, ""), what).advise(advice);
         self.claim = Some((mac, now.boot));
         self.needs_defence = true;
