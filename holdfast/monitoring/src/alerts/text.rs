@@ -20,16 +20,32 @@ pub(super) fn plain(event: &Event) -> String {
 /// Returns the text of `plain`, escaped so that a chat service finds no mention or disguised link in it.
 pub(super) fn for_chat(event: &Event) -> String {
     // The entities keep Slack from reading links and mentions. A zero-width space does the same in Markdown.
-    let replacements = [
-        ("&", "&amp;"),
-        ("<", "&lt;"),
-        (">", "&gt;"),
-        ("@", "@\u{200b}"),
-        ("](", "]\u{200b}("),
-    ];
+    let replacements = [("&", "&amp;"), ("<", "&lt;"), (">", "&gt;"), ("](", "]\u{200b}(")];
     replacements
         .iter()
-        .fold(plain(event), |text, (from, to)| text.replace(from, to))
+        .fold(without_mentions(&plain(event)), |text, (from, to)| {
+            text.replace(from, to)
+        })
+}
+
+/// Puts a zero-width space after each `@` that could begin a mention. One inside a name, such as
+/// `postgresql@15-main.service`, stays as it is, so that the name can be copied.
+fn without_mentions(text: &str) -> String {
+    let mut safe = String::new();
+    let mut rest = text;
+    while let Some((before, after)) = rest.split_once('@') {
+        let is_inside_name = before.ends_with(|c: char| c.is_ascii_alphanumeric());
+        // Discord finds these two even inside a word.
+        let calls_everyone = after.starts_with("everyone") || after.starts_with("here");
+        safe.push_str(before);
+        safe.push_str(if is_inside_name && !calls_everyone {
+            "@"
+        } else {
+            "@\u{200b}"
+        });
+        rest = after;
+    }
+    safe + rest
 }
 
 #[cfg(test)]
@@ -51,8 +67,20 @@ mod tests {
     }
 
     #[test]
+    fn the_name_of_a_unit_can_be_copied() {
+        let command = "systemctl status postgresql@15-main.service";
+        assert!(text(kind::PROBLEM_RAISED, command).contains(command));
+    }
+
+    #[test]
     fn output_becomes_neither_a_mention_nor_a_disguised_link() {
-        for output in ["<!channel>", "@all", "[here](http://example.com)"] {
+        for output in [
+            "<!channel>",
+            "@all",
+            "a-@all",
+            "a@everyone",
+            "[here](http://example.com)",
+        ] {
             assert!(!text(kind::PROBLEM_RAISED, output).contains(output));
         }
     }
