@@ -145,10 +145,14 @@ impl Mounted {
     }
 
     /// Mounts the file system of a node that is not active. It is read-only and has one file, which holds the text that
-    /// `notice` returns.
-    pub fn standby(path: &Path, notice: Arc<dyn Fn() -> String + Send + Sync>) -> Result<Self, MountError> {
+    /// `notice` returns. It reports the size and the free space of the volume that `store` is on.
+    pub fn standby(
+        path: &Path,
+        store: &Path,
+        notice: Arc<dyn Fn() -> String + Send + Sync>,
+    ) -> Result<Self, MountError> {
         let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-        Ok(begin(path, Standby::new(notice), flags, STANDBY_THREADS)?.0)
+        Ok(begin(path, Standby::new(notice, store.to_owned()), flags, STANDBY_THREADS)?.0)
     }
 
     /// Releases all processes that are blocked on the mount, detaches it, and waits a few seconds for its threads.
@@ -320,7 +324,7 @@ mod tests {
     #[test]
     fn the_kernel_says_which_inodes_it_holds() {
         let path = std::env::temp_dir().join(format!("holdfast-holds-{}", std::process::id()));
-        let standby = Standby::new(Arc::new(|| String::from("not active here\n")));
+        let standby = Standby::new(Arc::new(|| String::from("not active here\n")), "/".into());
         let (mounted, kernel) = begin(&path, standby, MountFlags::RDONLY, STANDBY_THREADS).unwrap();
         assert!(kernel.holds(Ino(1)).unwrap(), "the root of the mount");
         assert!(!kernel.holds(Ino(4711)).unwrap(), "what it was never told of");

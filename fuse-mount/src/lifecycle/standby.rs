@@ -5,9 +5,10 @@
 use crate::protocol::errno;
 use fuser::{
     FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenFlags, ReplyAttr,
-    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyXattr, Request,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyXattr, Request,
 };
 use std::ffi::OsStr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -20,11 +21,13 @@ const TTL: Duration = Duration::ZERO;
 
 pub(crate) struct Standby {
     notice: Arc<dyn Fn() -> String + Send + Sync>,
+    /// The mount reports the space of this directory's volume.
+    store: PathBuf,
 }
 
 impl Standby {
-    pub(crate) fn new(notice: Arc<dyn Fn() -> String + Send + Sync>) -> Self {
-        Self { notice }
+    pub(crate) fn new(notice: Arc<dyn Fn() -> String + Send + Sync>, store: PathBuf) -> Self {
+        Self { notice, store }
     }
 
     fn text(&self) -> String {
@@ -113,6 +116,24 @@ impl Filesystem for Standby {
             }
         }
         reply.ok();
+    }
+
+    /// Reports the store's volume, as the active node's mount does. A size of 0 looks like a full disk to monitoring.
+    fn statfs(&self, _req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
+        // The store's directory may not have been created yet.
+        let Some(volume) = self.store.ancestors().find_map(|path| rustix::fs::statvfs(path).ok()) else {
+            return reply.error(errno::NOT_ACTIVE_HERE);
+        };
+        reply.statfs(
+            volume.f_blocks,
+            volume.f_bfree,
+            volume.f_bavail,
+            volume.f_files,
+            volume.f_ffree,
+            volume.f_bsize as u32,
+            volume.f_namemax as u32,
+            volume.f_frsize as u32,
+        );
     }
 
     fn flush(&self, _req: &Request, _ino: INodeNo, _fh: FileHandle, _lock_owner: LockOwner, reply: ReplyEmpty) {

@@ -6,9 +6,10 @@ use fuser::{
     ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr,
 };
 use holdfast_replicator::write::request::Failure;
+use holdfast_storage::disk::Space;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::Reply;
-use holdfast_storage::types::Ino;
+use holdfast_storage::types::{BLOCK, Ino, MAX_NAME};
 
 /// A reply that can carry an error, as all of fuser's replies can.
 pub(crate) trait Refuse: Send + 'static {
@@ -62,4 +63,18 @@ pub(crate) fn written(outcome: &Reply) -> u32 {
         Reply::Written(len) => *len,
         other => unreachable!("internal error: expected the length of a write as the result, got {other:?}"),
     }
+}
+
+/// Answers `statfs`. All free space is reported as available, also by a read-only mount, which would otherwise look like
+/// a full disk to monitoring.
+pub(crate) fn with_space(reply: ReplyStatfs, space: Space) {
+    let (blocks, free) = (space.total / BLOCK, space.free / BLOCK);
+    // If only the free space limits the number of inodes, report as many files as blocks.
+    let (files, free_files) = if space.files == u64::MAX {
+        (blocks, free)
+    } else {
+        (space.files, space.free_files)
+    };
+    let block = BLOCK as u32;
+    reply.statfs(blocks, free, free, files, free_files, block, MAX_NAME as u32, block);
 }

@@ -24,7 +24,7 @@ use fuser::{
 };
 use holdfast_replicator::write::request::{Failure, Scope, Wait};
 use holdfast_storage::plan::op::{Fallocate, Op, Refusal, SetAttr};
-use holdfast_storage::types::{BLOCK, MAX_NAME, MAX_WRITE};
+use holdfast_storage::types::{MAX_NAME, MAX_WRITE};
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -583,23 +583,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     fn statfs(&self, _req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
         let find = |dispatcher: &Arc<Dispatcher<B>>| dispatcher.backend.space();
         self.dispatcher.query(reply, find, |_, space, reply| {
-            let (blocks, free) = (space.total / BLOCK, space.free / BLOCK);
-            // If only the free space limits the number of inodes, report as many files as blocks.
-            let files = if space.files == u64::MAX {
-                (blocks, free)
-            } else {
-                (space.files, space.free_files)
-            };
-            reply.statfs(
-                blocks,
-                free,
-                free,
-                files.0,
-                files.1,
-                BLOCK as u32,
-                MAX_NAME as u32,
-                BLOCK as u32,
-            );
+            crate::protocol::reply::with_space(reply, space);
         });
     }
 

@@ -2,6 +2,7 @@
 
 use super::Repair;
 use crate::protocol::attr::{self, GENERATION, TTL};
+use crate::protocol::reply::with_space;
 use crate::protocol::translate::{ino, sized, uid};
 use crate::protocol::{class, errno, xattr};
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::Refusal;
 use holdfast_storage::snapshot::RealSnapshot;
 use holdfast_storage::store::ReadError;
-use holdfast_storage::types::{BLOCK, Ino, MAX_NAME};
+use holdfast_storage::types::Ino;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -167,9 +168,8 @@ impl Filesystem for View {
     }
 
     fn statfs(&self, _req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
-        let (block, name) = (BLOCK as u32, MAX_NAME as u32);
         match self.snapshot.space() {
-            Ok(space) => reply.statfs(space.total / BLOCK, space.free / BLOCK, 0, 0, 0, block, name, block),
+            Ok(space) => with_space(reply, space),
             Err(error) => reply.error(errno::of(failure(error.into()))),
         }
     }

@@ -23,7 +23,8 @@ fn a_standby_says_where_the_data_are_and_nothing_else() {
     let said = Arc::clone(&notice);
     let folder = folder();
     let point = folder.path().join("mnt");
-    let mounted = Mounted::standby(&point, Arc::new(move || said.lock().unwrap().clone())).unwrap();
+    let store = folder.path().join("store");
+    let mounted = Mounted::standby(&point, &store, Arc::new(move || said.lock().unwrap().clone())).unwrap();
     let standby = Standby {
         point,
         mounted: Some(mounted),
@@ -39,6 +40,16 @@ fn a_standby_says_where_the_data_are_and_nothing_else() {
     assert_eq!(fs::read_to_string(&file).unwrap(), "not active here; active is n2\n");
     "not active here; the active node is not known since 12:03:07".clone_into(&mut notice.lock().unwrap());
     assert!(fs::read_to_string(&file).unwrap().ends_with("since 12:03:07\n"));
+
+    let space = rustix::fs::statvfs(&standby.point).unwrap();
+    assert!(
+        0 < space.f_bavail && space.f_bavail <= space.f_blocks,
+        "monitoring sees a full disk"
+    );
+    assert_eq!(
+        space.f_blocks,
+        rustix::fs::statvfs(store.parent().unwrap()).unwrap().f_blocks
+    );
 
     assert_eq!(errno(fs::metadata(standby.point.join("postgresql"))), libc::EAGAIN);
     assert_eq!(errno(fs::write(&file, "x")), libc::EROFS);

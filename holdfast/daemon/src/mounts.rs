@@ -332,6 +332,7 @@ fn mount(local: &Arc<LocalNode>, kind: MountKind) -> Result<Mounted, MountError>
             let weak_local = Arc::downgrade(local);
             Mounted::standby(
                 path,
+                &local.config.store.path,
                 Arc::new(move || {
                     weak_local
                         .upgrade()

@@ -115,6 +115,8 @@ fn a_snapshot_keeps_its_instant_on_ext4_and_xfs() {
         let blocks: u64 = sh(node, view, "stat -c %b sparse").trim().parse().unwrap();
         assert!(blocks < 100, "the sparse file has {blocks} blocks");
         assert!(text(&try_sh(node, view, "echo x >>same").stderr).contains("Read-only file system"));
+        let space = rustix::fs::statvfs(view).unwrap();
+        assert!(space.f_bavail > 0 && space.f_ffree > 0, "monitoring sees a full disk");
         assert!(!snapshot(node, &["create", "before"]).status.success());
         assert_eq!(list(node).len(), 2);
         assert!(

@@ -105,7 +105,7 @@ pub(crate) async fn receive(
 fn standby_mount(config: &Config, progress: &Arc<Shown>) -> Option<Mounted> {
     let (here, shown) = (config.cluster.nodes[config.this].name.clone(), progress.clone());
     let notice = move || format!("not active here ({here}): {}\n", shown.get().notice().what);
-    match Mounted::standby(&config.mount.path, Arc::new(notice)) {
+    match Mounted::standby(&config.mount.path, &config.store.path, Arc::new(notice)) {
         Ok(mount) => Some(mount),
         Err(error) => {
             tracing::error!(error = holdfast_storage::error::chain(&error), "mounting failed");
