@@ -1,7 +1,6 @@
 //! The sections `[web]` and `[alerts]`. The daemon applies a change to them without a restart.
 //!
-//! Tokens and passwords are kept in separate files, because the configuration may be readable by every user. No message
-//! may quote such a file or the path of a webhook's URL.
+//! Tokens and passwords are kept in separate files. No message may quote such a file or the path of a webhook's URL.
 
 pub(crate) mod alerts;
 pub(crate) mod secret;
@@ -17,10 +16,12 @@ pub(crate) use alerts::RawAlerts;
 pub use alerts::{Alerts, MinSeverity, Webhook};
 pub use secret::{FileError, Secret};
 pub(crate) use web::RawWeb;
-pub use web::{Credentials, Web, WebTls};
+pub use web::{Access, Credentials, Web, WebTls};
 
 /// The port that `holdfast init` gives the web server.
 pub const WEB_PORT: u16 = 7402;
+/// The file next to the configuration into which `init` and `setup` write one token for the whole cluster.
+pub const WEB_TOKEN: &str = "web.token";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Monitoring {

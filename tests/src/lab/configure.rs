@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use holdfast_config::monitoring::WEB_TOKEN;
 use toml::{Table, Value};
 
 use super::names::{LabId, NODES, PREFIX};
@@ -83,6 +84,11 @@ pub fn write_node(lab: &Path, node: &str, options: &LabOptions, binaries: &Path)
         fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
     }
     let folder = conf(lab).join(node);
+    for (file, line) in &options.appended {
+        let file = folder.join(file);
+        let text = fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
+        fs::write(&file, format!("{text}{line}\n")).with_context(|| format!("writing {}", file.display()))?;
+    }
     let source = folder.join("holdfast.toml");
     let text = fs::read_to_string(&source).with_context(|| format!("reading {}", source.display()))?;
     let text = text.replace(INSTALLED_CONF, &format!("{}/", folder.display()));
@@ -95,6 +101,10 @@ pub fn write_node(lab: &Path, node: &str, options: &LabOptions, binaries: &Path)
     append_units(&mut table, &fill_in(&options.units, node, &files, vip, binaries))?;
     if !options.agent {
         table.remove("vip");
+    }
+    // The daemon looks for the token next to its configuration. The oldest releases write none.
+    if folder.join(WEB_TOKEN).exists() {
+        fs::copy(folder.join(WEB_TOKEN), files.dir.join(WEB_TOKEN)).context("copying the web token")?;
     }
     let target = files.config();
     fs::write(&target, toml::to_string(&table)?).with_context(|| format!("writing {}", target.display()))

@@ -24,6 +24,8 @@ pub struct LabOptions {
     pub settings: toml::Table,
     /// More arguments for `holdfast init`, such as `--profile kamailio`.
     pub init_arguments: Vec<String>,
+    /// Lines to append to the files that `holdfast init` has written for each node, by the file's relative path.
+    pub appended: Vec<(PathBuf, String)>,
     /// Environment variables for the daemons.
     pub environment: Vec<(String, String)>,
     /// Gives each node a simulated disk whose power can be cut, with this type of file system. See `with_disks`.
@@ -43,6 +45,7 @@ impl Default for LabOptions {
             units: String::new(),
             settings: toml::Table::new(),
             init_arguments: Vec::new(),
+            appended: Vec::new(),
             environment: Vec::new(),
             disks: None,
             binaries: None,

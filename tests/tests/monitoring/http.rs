@@ -1,7 +1,9 @@
 //! The HTTP server: its answers, its access rules, and clients that misbehave.
 
+use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -9,10 +11,10 @@ use holdfast_tests::lab::{LabOptions, Node};
 use serde_json::Value;
 
 use super::{
-    LOCAL, TOKEN, add_settings, curl, get, history, holdfast, lab_with_tls, metric, reconfigure, wait_until,
-    write_secret,
+    LOCAL, TOKEN, add_settings, curl, default_token, get, get_without_token, history, holdfast, lab_with_tls, metric,
+    reconfigure, wait_event, wait_until, write_secret,
 };
-use crate::common::{Appender, PATIENCE, lab, log, ready, seconds, wait_other, write_synced};
+use crate::common::{Appender, PATIENCE, lab, log, pbx, ready, seconds, wait_other, write_synced};
 
 fn json(node: &Node, path: &str) -> Value {
     serde_json::from_str(&get(node, path).1).unwrap()
@@ -47,7 +49,7 @@ fn checks_metrics_and_the_api_follow_the_cluster() {
         (get(&old, "/api/events?since=soon").0, get(&old, "/holdfast.toml").0),
         (400, 404)
     );
-    let url = format!("http://{LOCAL}/api/status");
+    let url = format!("http://{LOCAL}/metrics");
     assert_eq!(curl(old.command("curl").unwrap(), &["--request", "POST", &url]).0, 405);
     assert_eq!(
         curl(old.command("curl").unwrap(), &["--header", "Host: rebound.test", &url]).0,
@@ -77,6 +79,48 @@ fn checks_metrics_and_the_api_follow_the_cluster() {
     wait_until("the port to close", || get(&new, "/health").0 == 0);
     add_settings(&new, &format!("[web]\nlisten = '{LOCAL}'"));
     wait_until("the port to open", || get(&new, "/active").0 == 200);
+}
+
+#[test]
+fn other_users_of_a_node_get_the_checks_and_no_password() {
+    let crash = "until rm {dir}/crash 2>/dev/null; do sleep 0.1; done; cat {dir}/output; exit 1";
+    let lab = lab(LabOptions {
+        units: pbx(crash),
+        ..LabOptions::default()
+    });
+    let node = ready(&lab);
+    let checks_answer = || {
+        let mut paths = ["/health", "/active", "/metrics"].into_iter();
+        paths.all(|path| get_without_token(&node, path).0 == 200)
+    };
+    wait_until("the checks", checks_answer);
+    for path in ["/", "/api/status", "/api/events", "/api/traffic", "/health/"] {
+        assert_eq!(get_without_token(&node, path).0, 401, "{path}");
+    }
+
+    let token = default_token(&node);
+    let output = format!("postgres://pbx:Example4711@db refuses {token}\n");
+    fs::write(node.dir().join("output"), output).unwrap();
+    fs::write(node.dir().join("crash"), "").unwrap();
+    wait_event(&node, "unit-restarted", |_| true);
+    let (code, events) = get(&node, "/api/events");
+    assert_eq!(code, 200);
+    assert!(
+        events.contains("postgres://[redacted]@db refuses [redacted]"),
+        "{events}"
+    );
+    assert!(!events.contains("Example4711") && !events.contains(&token), "{events}");
+    assert!(!get(&node, "/api/status").1.contains("Example4711"));
+
+    // The lab writes the configuration with the default mode, as 0.5.0 did.
+    for node in lab.nodes() {
+        let mode = || fs::metadata(node.files().config()).unwrap().mode();
+        wait_until("a private configuration", || mode() & 0o007 == 0);
+    }
+
+    fs::remove_file(node.dir().join("web.token")).unwrap();
+    wait_until("the refusal", || get_without_token(&node, "/api/events").0 == 403);
+    wait_until("the checks", checks_answer);
 }
 
 #[test]
@@ -114,7 +158,7 @@ fn another_address_serves_only_with_tls_and_a_secret() {
     write_secret(&node.dir().join("web.password"), "pass: wörd");
     add_settings(node, "[web]\npassword_file = 'web.password'");
     wait_until("the password", || fetch("/", &["--user", "admin:pass: wörd"]) == 200);
-    write_secret(&node.dir().join("web.token"), "rotated");
+    write_secret(&node.dir().join("own.token"), "rotated");
     wait_until("the new token", || fetch("/", &[token[0], "rotated"]) == 200);
     assert_eq!(fetch("/", &token), 401);
 
@@ -166,7 +210,11 @@ fn clients_that_stall_or_flood_change_nothing() {
     let stalled: Vec<TcpStream> = active.netns().run(|| (0..300).map(stall).collect()).unwrap();
     let requests = [
         "GET /metrics HTTP/1.1\r\n\r\n".repeat(500),
-        "GET /api/events HTTP/1.1\r\n\r\n".repeat(500),
+        format!(
+            "GET /api/events HTTP/1.1\r\nAuthorization: Bearer {}\r\n\r\n",
+            default_token(&active)
+        )
+        .repeat(500),
         format!("GET / HTTP/1.1\r\nLong: {}", "x".repeat(4 << 20)),
         "\0\u{1}not HTTP".to_owned(),
     ];

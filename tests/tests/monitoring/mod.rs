@@ -66,8 +66,22 @@ fn curl(mut command: Command, arguments: &[&str]) -> (u16, String) {
     (code.parse().unwrap(), body.to_owned())
 }
 
-fn get(node: &Node, path: &str) -> (u16, String) {
+/// Returns the token that `holdfast init` has written.
+fn default_token(node: &Node) -> String {
+    let text = fs::read_to_string(node.dir().join("web.token")).unwrap();
+    text.trim().to_owned()
+}
+
+fn get_without_token(node: &Node, path: &str) -> (u16, String) {
     curl(node.command("curl").unwrap(), &[&format!("http://{LOCAL}{path}")])
+}
+
+fn get(node: &Node, path: &str) -> (u16, String) {
+    let url = format!("http://{LOCAL}{path}");
+    curl(
+        node.command("curl").unwrap(),
+        &["--oauth2-bearer", &default_token(node), &url],
+    )
 }
 
 fn metric(text: &str, series: &str) -> f64 {
@@ -99,11 +113,11 @@ fn lab_with_tls() -> Lab {
         .set("web.listen", "0.0.0.0:7402")
         .set("web.cert", "../conf/{node}/node.pem")
         .set("web.key", "../conf/{node}/node.key")
-        .set("web.token_file", "web.token");
+        .set("web.token_file", "own.token");
     let lab = crate::common::lab(options);
     for node in lab.nodes() {
         assert_eq!(get(node, "/health").0, 0, "nothing listens without the token");
-        write_secret(&node.dir().join("web.token"), TOKEN);
+        write_secret(&node.dir().join("own.token"), TOKEN);
     }
     lab
 }

@@ -6,7 +6,7 @@ use holdfast_tests::lab::LabOptions;
 use rustix::process::Signal;
 
 use super::browser::Browser;
-use super::{LOCAL, holdfast};
+use super::{LOCAL, default_token, holdfast};
 use crate::common::skip::skip;
 use crate::common::{Appender, lab, pbx, ready, wait_other};
 
@@ -34,7 +34,8 @@ fn the_page_follows_a_failover_and_says_when_it_is_stale() {
     let [old, watcher] = lab.others(first.name())[..] else {
         panic!()
     };
-    let mut browser = Browser::open(watcher, &format!("http://{LOCAL}/"));
+    let login = format!("admin:{}@", default_token(watcher));
+    let mut browser = Browser::open(watcher, &format!("http://{login}{LOCAL}/"));
     browser.emulate(1200, "light");
     browser.wait_text("#verdict", "Healthy");
 
@@ -89,7 +90,7 @@ fn the_page_follows_a_failover_and_says_when_it_is_stale() {
             "{notification}"
         );
         if method == "Network.requestWillBeSent" {
-            let url = parameters["request"]["url"].as_str().unwrap();
+            let url = parameters["request"]["url"].as_str().unwrap().replace(&login, "");
             assert!(url.starts_with(&format!("http://{LOCAL}/")), "{url}");
         }
     }

@@ -9,8 +9,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::Deserialize;
 
-use super::file;
 use super::secret::{FileError, Secret, read, read_private};
+use super::{WEB_TOKEN, file};
 use crate::document::Document;
 use crate::error::ConfigError;
 use crate::{Node, text};
@@ -33,6 +33,8 @@ pub struct Web {
     pub tls: Option<WebTls>,
     pub token_file: Option<PathBuf>,
     pub password_file: Option<PathBuf>,
+    /// The file that has the token if the section names neither of the two above.
+    pub default_token_file: PathBuf,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,8 +49,17 @@ pub struct Credentials {
     pub tls: Option<Arc<ServerConfig>>,
     /// The server's own certificate, in DER.
     pub certificate: Option<Vec<u8>>,
-    /// A client must present one of these. If there are none, every client is admitted.
-    pub secrets: Vec<Secret>,
+    pub access: Access,
+}
+
+/// What a client must present.
+#[derive(Debug, Clone)]
+pub enum Access {
+    /// The section names these secrets, and every path needs one of them.
+    Configured(Vec<Secret>),
+    /// The section names no secret, so the address is a loopback address. The health checks and the metrics are open,
+    /// and the other paths need the default token. Its file may be unusable, which must not stop the health checks.
+    Default(Result<Secret, FileError>),
 }
 
 impl Web {
@@ -58,15 +69,20 @@ impl Web {
             ("web.token_file", &self.token_file),
             ("web.password_file", &self.password_file),
         ];
-        let secrets = files
+        let secrets: Vec<Secret> = files
             .into_iter()
             .filter_map(|(key, path)| Some(Secret::read(key, path.as_ref()?)))
             .collect::<Result<_, _>>()?;
+        let access = if secrets.is_empty() {
+            Access::Default(Secret::read("web.token_file", &self.default_token_file))
+        } else {
+            Access::Configured(secrets)
+        };
         let (tls, certificate) = self.tls.as_ref().map(WebTls::open).transpose()?.unzip();
         Ok(Credentials {
             tls,
             certificate,
-            secrets,
+            access,
         })
     }
 }
@@ -121,6 +137,7 @@ pub(super) fn check(document: &Document, raw: RawWeb, own: &Node) -> Result<Opti
         tls,
         token_file: file(document, "web.token_file", raw.token_file),
         password_file: file(document, "web.password_file", raw.password_file),
+        default_token_file: document.directory().join(WEB_TOKEN),
     };
     let has_secret = web.token_file.is_some() || web.password_file.is_some();
     if listen.ip().to_canonical().is_loopback() || (web.tls.is_some() && has_secret) {

@@ -61,8 +61,8 @@ fn a_secret_is_one_line_in_a_private_file() {
         web.credentials()
     };
     let credentials = with("\u{feff}hunter2\r\n", 0o640).unwrap();
-    assert_eq!(credentials.secrets[0].expose(), "hunter2");
-    assert!(credentials.tls.is_some() && !format!("{:?}", credentials.secrets).contains("hunter2"));
+    assert!(matches!(&credentials.access, monitoring::Access::Configured(all) if all[0].expose() == "hunter2"));
+    assert!(credentials.tls.is_some() && !format!("{:?}", credentials.access).contains("hunter2"));
     for (text, mode) in [("hunter2", 0o644), (" \n", 0o600), ("hunter2\nhunter2", 0o600)] {
         let refused = with(text, mode).unwrap_err().to_string();
         assert!(refused.contains("web.token_file") && !refused.contains("hunter2"));

@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use holdfast_config::monitoring::Secret;
+use holdfast_config::monitoring::{Access, Secret};
 
 use super::Site;
 
@@ -20,9 +20,12 @@ use super::Site;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
+/// The paths whose answers have no file names and no output of programs.
+const CHECKS: [&str; 3] = ["/health", "/active", "/metrics"];
+
 pub(super) async fn guard(State(site): State<Site>, request: Request, next: Next) -> Response {
     let credentials = site.credentials.borrow().clone();
-    let mut response = match refusal(request.headers(), &credentials.secrets) {
+    let mut response = match refusal(request.uri().path(), request.headers(), &credentials.access) {
         Some(refusal) => refusal,
         None => next.run(request).await,
     };
@@ -37,22 +40,32 @@ pub(super) async fn guard(State(site): State<Site>, request: Request, next: Next
     response
 }
 
-/// Returns the error response if the request must be refused. If secrets are configured, the request must present one.
-/// Otherwise its `Host` header must pass `is_local_name`.
-fn refusal(headers: &HeaderMap, secrets: &[Secret]) -> Option<Response> {
+/// Returns the error response if the request must be refused.
+fn refusal(path: &str, headers: &HeaderMap, access: &Access) -> Option<Response> {
     let header = |name| headers.get(name).map(HeaderValue::as_bytes);
-    if secrets.is_empty() {
-        let text = "Without a token or password, this server answers only to an IP address or to localhost.\n";
-        let is_foreign = !header(HOST).is_none_or(is_local_name);
-        return is_foreign.then(|| (StatusCode::MISDIRECTED_REQUEST, text).into_response());
-    }
+    let secrets = match access {
+        Access::Configured(secrets) => secrets.as_slice(),
+        Access::Default(_) if CHECKS.contains(&path) => {
+            let text = "This path answers only to an IP address or to localhost.\n";
+            let is_foreign = !header(HOST).is_none_or(is_local_name);
+            return is_foreign.then(|| (StatusCode::MISDIRECTED_REQUEST, text).into_response());
+        }
+        Access::Default(Ok(token)) => std::slice::from_ref(token),
+        // A browser would hide this text behind a login dialog if the status were 401.
+        Access::Default(Err(error)) => {
+            let text = format!(
+                "This node has no usable token: {error}\nSee \"Open the status page\" in docs/monitoring.md.\n"
+            );
+            return Some((StatusCode::FORBIDDEN, text).into_response());
+        }
+    };
     let challenge = [(WWW_AUTHENTICATE, "Basic realm=\"Holdfast\", charset=\"UTF-8\"")];
     let is_refused = !header(AUTHORIZATION).is_some_and(|given| is_authorized(given, secrets));
     is_refused.then(|| {
         (
             StatusCode::UNAUTHORIZED,
             challenge,
-            "A token or password is required.\n",
+            "A token or password is required. By default, the token is in /etc/holdfast/web.token.\n",
         )
             .into_response()
     })

@@ -14,9 +14,9 @@ use prometheus_client::registry::Registry;
 
 use crate::monitor::{Monitor, Snapshot};
 use crate::targets::{self, Target};
-use holdfast_status::Health;
 use holdfast_status::internal::UnitState;
 use holdfast_status::view::{Cluster, Node, phases};
+use holdfast_status::{Health, Kind};
 
 pub(super) const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -185,7 +185,7 @@ fn health(out: &mut MetricWriter<'_>, snapshot: &Snapshot, cluster: &Cluster<'_>
                 ("id", problem.id.as_str()),
                 ("severity", problem.severity.as_str()),
                 ("node", problem.node.as_deref().unwrap_or_default()),
-                ("subject", &problem.subject),
+                ("subject", public_subject(&problem.id, &problem.subject)),
             ];
             labels(pairs)
         })
@@ -202,6 +202,17 @@ fn health(out: &mut MetricWriter<'_>, snapshot: &Snapshot, cluster: &Cluster<'_>
         [sample([], ready as f64)],
     )?;
     out.gauge("term", "The Raft term.", [sample([], snapshot.status.term as f64)])
+}
+
+/// Returns a problem's subject, unless that has a path or is a piece of an older release's message. Every local user
+/// can read the metrics.
+fn public_subject<'a>(id: &str, subject: &'a str) -> &'a str {
+    let has_path = subject.split_whitespace().any(|word| word.starts_with('/'));
+    if has_path || id == Kind::Unclassified.id() {
+        ""
+    } else {
+        subject
+    }
 }
 
 fn nodes(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result {
@@ -586,6 +597,13 @@ mod tests {
         let expected =
             "# HELP a_b_total The a_b.\n# TYPE a_b_total counter\na_b_total 1\n# HELP c C.\n# TYPE c gauge\nc 2\n";
         assert_eq!(to_classic_format(given), expected);
+    }
+
+    #[test]
+    fn a_subject_names_a_unit_but_no_file() {
+        assert_eq!(public_subject("unit-failed", "pbx/calls"), "pbx/calls");
+        assert_eq!(public_subject("foreign-mount", "/srv/holdfast/calls of alice"), "");
+        assert_eq!(public_subject("unclassified", "cannot read calls/alice.wav"), "");
     }
 
     #[test]
