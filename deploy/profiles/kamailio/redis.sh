@@ -7,6 +7,8 @@ set -eu
 data=${STATE_DIR:?}/redis
 install -d -o redis -g redis -m 750 "$data"
 
+"${0%/*}/ports.sh" >&2
+
 # Redis 8 exits if the system's locale has not been generated.
 export LC_ALL=C
 

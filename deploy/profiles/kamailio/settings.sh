@@ -12,7 +12,7 @@ export RTP_PORT_MIN=30000
 export RTP_PORT_MAX=39999
 
 # Whether every call is recorded: on or off.
-export RECORD_CALLS=on
+export RECORD_CALLS=off
 
 # The directory that holds postgresql/, redis/ and recordings/. Calls survive a failover only if it is the mount.
 export STATE_DIR="${HOLDFAST_KAMAILIO_STATE_DIR:-${HOLDFAST_MOUNT:-}}"

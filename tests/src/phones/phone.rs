@@ -106,7 +106,9 @@ impl Phone {
             Some(401) => ("WWW-Authenticate", "Authorization"),
             _ => ("Proxy-Authenticate", "Proxy-Authorization"),
         };
-        let challenge = response.header(challenge)?;
+        let challenge = response
+            .header(challenge)
+            .with_context(|| format!("the server answered {:?}", response.start_line()))?;
         let credentials = digest::credentials(&self.account, challenge, second.method(), second.uri(), &unique())?;
         let response = self.transact(&second.with(answer, credentials), recipient, deadline)?;
         ensure!(

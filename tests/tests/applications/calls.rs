@@ -56,13 +56,14 @@ fn a_call_that_was_stored_with_a_past_timeout_survives_a_restart() {
 }
 
 /// Sends one SIP request from the lab's client to Kamailio at the VIP, and returns the first line of the response.
-fn response_to(lab: &Lab, method: &str, to_tag: &str) -> String {
+/// `after_to` continues the `To` header.
+fn response_to(lab: &Lab, method: &str, after_to: &str) -> String {
     let ask = || {
         let socket = std::net::UdpSocket::bind((lab.id().address("client"), 0))?;
         let (own, vip) = (socket.local_addr()?, lab.vip());
         let request = format!(
             "{method} sip:alice@{own} SIP/2.0\r\nVia: SIP/2.0/UDP {own};branch=z9hG4bK{method}\r\nMax-Forwards: 70\r\n\
-             Route: <sip:{vip};lr>\r\nFrom: <sip:alice@{vip}>;tag=1\r\nTo: <sip:alice@{vip}>{to_tag}\r\n\
+             Route: <sip:{vip};lr>\r\nFrom: <sip:alice@{vip}>;tag=1\r\nTo: <sip:alice@{vip}>{after_to}\r\n\
              Call-ID: {method}\r\nCSeq: 1 {method}\r\nContact: <sip:alice@{own}>\r\nContent-Length: 0\r\n\r\n"
         );
         socket.set_read_timeout(Some(PATIENCE))?;
@@ -132,6 +133,63 @@ fn the_kamailio_profile_serves_only_subscribers() {
             "{method}: {response}"
         );
     }
+}
+
+#[test]
+fn the_kamailio_profile_limits_guesses_and_closes_its_ports() {
+    let lab = lab(site::lab_options());
+    let site = Site::new(&lab).unwrap();
+    let [alice, bob, carol] = ["alice", "bob", "carol"].map(Account::new);
+    site.add_subscribers(&[alice.clone(), bob.clone(), carol.clone()])
+        .unwrap();
+    let refusal = |account| format!("{:#}", site.phones.register(account).err().expect("it is refused"));
+    // Each new account has another password.
+    let is_locked_out = |name: &str| refusal(Account::new(name)).contains("SIP/2.0 403");
+
+    assert!(!is_locked_out("alice"));
+    assert!((0..10).any(|_| is_locked_out("alice")));
+    assert!(refusal(alice).contains("SIP/2.0 403"));
+    site.phones.register(bob.clone()).unwrap();
+
+    // After a failover, every phone comes with a nonce that this Kamailio has not made. That is no guess.
+    let credentials = format!(
+        "\r\nAuthorization: Digest username=\"alice\", realm=\"pbx\", nonce=\"{}\", uri=\"sip:pbx\", \
+         response=\"{}\", qop=auth, nc=00000001, cnonce=\"1\"",
+        "f".repeat(56),
+        "0".repeat(32)
+    );
+    for _ in 0..12 {
+        let response = response_to(&lab, "REGISTER", &credentials);
+        assert!(response.starts_with("SIP/2.0 401 "), "{response}");
+    }
+
+    // All phones of the lab have one address. Guesses at many names leave only those that have worked from there.
+    assert!((0..100).any(|number| is_locked_out(&format!("unknown{number}"))));
+    assert!(refusal(carol).contains("SIP/2.0 403"));
+    site.phones.register(bob).unwrap();
+
+    let active = lab.node(&site.wait_healthy().unwrap());
+    let succeeds = |user: &str, script: &str| {
+        let mut command = active.command("setpriv").unwrap();
+        command.args([
+            "--reuid",
+            user,
+            "--regid=nogroup",
+            "--clear-groups",
+            "bash",
+            "-ec",
+            script,
+        ]);
+        run(command.current_dir("/"), PATIENCE).unwrap().status.success()
+    };
+    let redis = "redis-cli -e -h 127.0.0.1 ping";
+    let rtpengine = "exec 3<>/dev/udp/127.0.0.1/2223; printf '%s d7:command4:pinge' $$ >&3; dd count=1 <&3";
+    assert!(succeeds("rtpengine", redis) && succeeds("kamailio", rtpengine));
+    assert!(!succeeds("nobody", redis) && !succeeds("nobody", rtpengine));
+
+    assert!(succeeds("root", "nft flush ruleset"));
+    let is_closed = || Ok((!succeeds("nobody", redis)).then_some(()));
+    wait_for("the rules to return", seconds(180), is_closed).unwrap();
 }
 
 /// The directory of a lab that `holdfast-lab up` makes. Dropping it takes the lab down.

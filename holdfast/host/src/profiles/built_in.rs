@@ -17,6 +17,7 @@ pub const ALL: &[(&str, &[(&str, &str)])] = &[
         "settings.sh",
         "kamailio.cfg",
         "kamailio.sh",
+        "ports.sh",
         "postgresql.sh",
         "redis.sh",
         "rtpengine.sh",

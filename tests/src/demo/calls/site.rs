@@ -17,11 +17,12 @@ const SIP_LIMIT: Duration = Duration::from_secs(10);
 const NEW_CALL_LIMIT: Duration = Duration::from_secs(60);
 const AUDIO_LIMIT: Duration = Duration::from_secs(10);
 
-/// Returns options for a lab whose configuration comes from `holdfast init --profile kamailio`.
+/// Returns options for a lab whose configuration comes from `holdfast init --profile kamailio`, and which records calls.
 pub fn lab_options() -> LabOptions {
     let arguments = ["--profile", "kamailio", "--public-address", &PUBLIC_ADDRESS.to_string()];
     LabOptions {
         init_arguments: arguments.map(str::to_owned).into(),
+        appended: vec![("kamailio/settings.sh".into(), "export RECORD_CALLS=on".to_owned())],
         log_mib: 256,
         ..LabOptions::default()
     }

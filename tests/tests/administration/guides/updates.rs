@@ -236,7 +236,7 @@ fn a_kamailio_site_of_an_earlier_release_gets_the_present_profile() {
     for machine in machines.all() {
         sh(
             machine,
-            "cd /etc/holdfast/kamailio; grep 35555 settings.sh; cmp postgresql.sh /usr/share/holdfast/deploy/profiles/kamailio/postgresql.sh",
+            "cd /etc/holdfast/kamailio; grep 35555 settings.sh; grep RECORD_CALLS=on settings.sh; cmp postgresql.sh /usr/share/holdfast/deploy/profiles/kamailio/postgresql.sh",
         );
     }
     wait_phone(&machines);

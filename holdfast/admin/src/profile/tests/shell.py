@@ -30,6 +30,7 @@ class Server(unittest.TestCase):
 class Redis(Server):
     def test_it_starts_although_the_locale_has_not_been_generated(self):
         self.stub("install", "")
+        self.stub("nft", "")
         self.stub("setpriv", 'shift 3; exec "$@"')
         # Redis 8 makes this call, and exits if it fails.
         server = "import locale; locale.setlocale(locale.LC_COLLATE, ''); print('started')"

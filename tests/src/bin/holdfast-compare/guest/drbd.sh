@@ -72,7 +72,7 @@ END
 install_services() {
     local profile=/etc/holdfast/kamailio
     install -D --target-directory "$profile" /usr/share/holdfast/deploy/profiles/kamailio/*
-    sed --in-place 's/{public_address}//' "$profile/settings.sh"
+    sed --in-place 's/{public_address}//; s/RECORD_CALLS=off/RECORD_CALLS=on/' "$profile/settings.sh"
     service ledger '' '/opt/compare/holdfast-compare write-ledger'
     service redis '' "$profile/redis.sh"
     service postgresql '' "$profile/postgresql.sh start"
