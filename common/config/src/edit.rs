@@ -106,6 +106,20 @@ pub fn with_values(file: &Path, text: &str, values: &[(&str, &str, &str)]) -> Re
     checked(file, &changed)
 }
 
+/// Returns the text without PortSIP's classes, which `setup` writes when it has no profile. This is for a site whose
+/// units bind their directories, and so have another layout. A class stays if its directory may exist in the mount.
+pub fn without_default_classes(config: &Config, text: &str) -> Result<(String, Config), ConfigError> {
+    let mut changed = parse(&Document::of(&config.file, text))?;
+    if let Some(classes) = changed.get_mut("classes").and_then(Item::as_table_like_mut) {
+        for rule in defaults::classes() {
+            if matches!(config.mount.path.join(&rule.path).try_exists(), Ok(false)) {
+                classes.remove(&rule.path.to_string_lossy());
+            }
+        }
+    }
+    checked(&config.file, &changed)
+}
+
 /// Returns the text with these paths added to the `links` of the first critical unit, unless a unit binds or links them.
 pub fn with_links(file: &Path, text: &str, links: &[PathBuf]) -> Result<(String, Config), ConfigError> {
     with_directories(file, text, links, ("links", |unit| &unit.links))
@@ -250,6 +264,19 @@ key = "/keys/n1.key"
         let file = folder.path().join("holdfast.toml");
         std::fs::write(&file, text).unwrap();
         (folder, file)
+    }
+
+    #[test]
+    fn only_the_unused_default_classes_are_removed() {
+        let classes = "[classes]\n'pbx/log' = 'logs'\npostgresql = 'database'\n'var/log/asterisk' = 'logs'\n";
+        let text = format!("{TEXT}{classes}");
+        let (mount, file) = written(&text);
+        let mut config = crate::load_without_keys(&file).unwrap();
+        config.mount.path = mount.path().to_owned();
+        std::fs::create_dir(mount.path().join("postgresql")).unwrap();
+        let left = without_default_classes(&config, &text).unwrap().1.classes;
+        let paths = Vec::from_iter(left.iter().map(|rule| rule.path.to_str().unwrap()));
+        assert_eq!(paths, ["postgresql", "var/log/asterisk"]);
     }
 
     #[test]

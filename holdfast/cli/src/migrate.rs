@@ -226,8 +226,10 @@ impl Migrate {
         // migration. So each callback below determines the units anew.
         let discovery = || anyhow::Ok(self.discovery(parse_units(&config, &self.units()?)?));
         let is_bound = matches!(data, Data::Linked(_));
-        let (text, with_classes) =
-            self.with_classes(&config, if is_bound { discovery()?.classes() } else { Vec::new() })?;
+        let (text, with_classes) = self.with_classes(
+            &config,
+            is_bound.then(discovery).transpose()?.map(|found| found.classes()),
+        )?;
         let unconfirmed_files = RefCell::default();
         let migration = Migration {
             data,
@@ -465,21 +467,25 @@ impl Migrate {
 
     /// Returns this node's configuration, as text and parsed, with the classes of the profile and the `discovered` ones
     /// added. The classes that it has already take precedence.
-    fn with_classes(&self, config: &Config, discovered: Vec<ClassRule>) -> Result<(String, Config)> {
-        let rules = [
-            discovered,
-            self.profile
-                .as_ref()
-                .map(internal::Profile::classes)
-                .unwrap_or_default(),
-            config.classes.clone(),
-        ]
-        .concat();
+    fn with_classes(&self, config: &Config, discovered: Option<Vec<ClassRule>>) -> Result<(String, Config)> {
+        let text = text::read(&config.file)?;
+        let of_profile = self
+            .profile
+            .as_ref()
+            .map(internal::Profile::classes)
+            .unwrap_or_default();
+        // Classes are discovered only for a PBX whose directories are bound. Its profile's take the place of PortSIP's.
+        let (text, config) = if discovered.is_some() && !of_profile.is_empty() {
+            edit::without_default_classes(config, &text)?
+        } else {
+            (text, config.clone())
+        };
+        let rules = [discovered.unwrap_or_default(), of_profile, config.classes.clone()].concat();
         let values: Vec<_> = rules
             .iter()
             .filter_map(|rule| Some(("classes", rule.path.to_str()?, &*rule.class)))
             .collect();
-        Ok(edit::with_values(&config.file, &text::read(&config.file)?, &values)?)
+        Ok(edit::with_values(&config.file, &text, &values)?)
     }
 }
 

@@ -97,7 +97,7 @@ impl UpdateProfile {
             .as_ref()
             .context("the cluster has no VIP, which a profile needs")?;
         let placeholders = Placeholders::new(vip.address, &config.mount.path, public_address(&profile, &site))?;
-        let fill = |text: &str| placeholders.fill(text);
+        let fill = |text: &str| keep_recording(placeholders.fill(text), &site);
         let wanted = profile.record(&profile.units()?, &fill);
         let nothing = format!("There is nothing to take from the profile {}.", profile.name());
 
@@ -157,6 +157,11 @@ impl UpdateProfile {
                 escape::path(&rule.path),
                 printable(&rule.class)
             ))?;
+        }
+        for rule in &config.classes {
+            if future.classes.iter().all(|kept| kept.path != rule.path) {
+                say(&format!("The unused class of {} is removed.", escape::path(&rule.path)))?;
+            }
         }
 
         // A profile that has changed since the record adds what is found below without a question. Otherwise the
@@ -296,8 +301,26 @@ fn public_address(profile: &internal::Profile, site: &Site) -> Option<IpAddr> {
     })
 }
 
-/// Adds the profile's classes for those directories that have none.
+/// Keeps a site of the Kamailio profile recording its calls. A new site records none, and the merge would otherwise take
+/// that for a change of the profile.
+fn keep_recording(text: String, site: &Site) -> String {
+    const ON: &str = "export RECORD_CALLS=on";
+    let mut lines = site.files.values().flat_map(|text| text.lines());
+    if lines.any(|line| line.starts_with(ON)) {
+        text.replace("export RECORD_CALLS=off", ON)
+    } else {
+        text
+    }
+}
+
+/// Adds the profile's classes for those directories that have none, and removes PortSIP's from the site of another PBX.
 fn with_classes(config: &Config, text: &str, profile: &internal::Profile) -> Result<(String, Config)> {
+    let has_binds = config.units.iter().any(|unit| !unit.binds.is_empty());
+    let (text, config) = if has_binds && !profile.classes().is_empty() {
+        edit::without_default_classes(config, text)?
+    } else {
+        (text.to_owned(), config.clone())
+    };
     let mut rules = profile.classes();
     rules.retain(|rule| config.classes.iter().all(|known| known.path != rule.path));
     // Another class for existing files could let them expire as recordings, which only the operator may decide.
@@ -306,7 +329,7 @@ fn with_classes(config: &Config, text: &str, profile: &internal::Profile) -> Res
         .iter()
         .filter_map(|rule| Some(("classes", rule.path.to_str()?, rule.class.as_str())))
         .collect();
-    Ok(edit::with_values(&config.file, text, &values)?)
+    Ok(edit::with_values(&config.file, &text, &values)?)
 }
 
 /// Refuses probes that the running PBX fails, because they would restart it on one node after the other.
