@@ -37,6 +37,7 @@ mod privacy;
 mod quantity;
 mod raw;
 pub mod recordings;
+pub mod redact;
 mod render;
 mod replacement;
 mod review;

@@ -29,14 +29,13 @@ impl Replacement {
             &replacement.file,
             &replacement.sibling(".bak.staged"),
             &replacement.original,
-            |mode| mode,
+            safe_mode,
         )?;
-        let restrict = |mode| safe_mode(mode, &text::decode(&replacement.original), text);
         write_like(
             &replacement.file,
             &replacement.sibling(".staged"),
             text.as_bytes(),
-            restrict,
+            safe_mode,
         )?;
         Ok(replacement)
     }

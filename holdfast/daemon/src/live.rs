@@ -12,7 +12,7 @@ use bytes::Bytes;
 use holdfast_config::tls_files::{End, first_end};
 use holdfast_config::{Cluster, Config, Node, edit, settings, text};
 use holdfast_fuse_mount::{ClassRule, SharedClasses};
-use holdfast_host::profiles;
+use holdfast_host::{files, profiles};
 use holdfast_monitoring::internal::next_turn;
 use holdfast_proto::control::{Member, Members};
 use holdfast_replicator::NodeId;
@@ -309,7 +309,22 @@ impl Live {
             next_turn(POLL_EVERY).await;
             let live = self.clone();
             // A hung disk must not block a thread of the async runtime.
-            let _ = tokio::task::spawn_blocking(move || live.reload_if_changed()).await;
+            let check = move || {
+                live.restrict_files();
+                live.reload_if_changed();
+            };
+            let _ = tokio::task::spawn_blocking(check).await;
+        }
+    }
+
+    fn restrict_files(&self) {
+        for (file, result) in files::private::restrict(&self.current().config.file) {
+            let file = crate::escape::path(file);
+            match result {
+                Ok(()) => tracing::info!(file, "closed the file to other users, because it can hold a password"),
+                // This recurs every second on a read-only file system.
+                Err(error) => tracing::debug!(file, %error, "cannot close the file to other users"),
+            }
         }
     }
 

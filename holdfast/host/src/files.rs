@@ -1,6 +1,8 @@
 //! The files that a new node gets with its configuration. They are chosen by name, because the configuration's
 //! directory also holds this node's key and possibly the CA's.
 
+pub mod private;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -8,6 +10,7 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_beneath::RootedPath;
+pub use holdfast_config::monitoring::WEB_TOKEN;
 use holdfast_config::{Config, ConfigError, atomic_file, defaults, edit, text};
 use holdfast_proto::control::{Configuration, SharedFile};
 
@@ -15,8 +18,6 @@ use crate::SETTINGS_FILE;
 use crate::profiles::RECORD_FILE;
 use crate::{access, compared, escape};
 
-/// `init` and `setup` write one token for the whole cluster into this file.
-pub const WEB_TOKEN: &str = "web.token";
 /// The size limit for one file. All files must fit into one gRPC message, so a larger one, such as a big program, is
 /// left out.
 const FILE_BYTES_MAX: u64 = 512 << 10;

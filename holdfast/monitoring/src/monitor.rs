@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use holdfast_config::monitoring::{self, Monitoring};
+use holdfast_config::redact::Redactor;
 use holdfast_config::{Config, Vip};
 use holdfast_proto::control::{ClusterStatus, NodeStatus, Notice};
 use holdfast_proto::events::Record;
@@ -85,6 +86,7 @@ pub struct Monitor {
     pub(crate) counters: Counters,
     pub(crate) traffic: traffic::History,
     settings: watch::Sender<Arc<Monitoring>>,
+    redactor: watch::Sender<Redactor>,
     pub(crate) snapshot: watch::Sender<Option<Arc<Snapshot>>>,
     sample_now: Notify,
     peers: Mutex<BTreeMap<String, Peer>>,
@@ -114,6 +116,7 @@ impl Monitor {
             counters: Counters::default(),
             traffic: traffic::History::default(),
             settings: watch::channel(Arc::new(settings)).0,
+            redactor: watch::Sender::new(Redactor::for_operators(&config.file)),
             snapshot: watch::channel(None).0,
             sample_now: Notify::new(),
             peers: Mutex::default(),
@@ -183,6 +186,7 @@ impl Monitor {
     /// Reads `[web]` and `[alerts]` again. Call it whenever the daemon has accepted a configuration. This may block.
     pub fn reconfigure(&self, config: &Config, certificate_end_unix_s: Option<i64>) {
         self.certificate_end_unix_s.send_replace(certificate_end_unix_s);
+        self.redactor.send_replace(Redactor::for_operators(&config.file));
         // The file may have become invalid since the daemon accepted it. The daemon reports that as a problem, so the
         // error is ignored here.
         if let Ok(next) = monitoring::load(config)
@@ -227,6 +231,7 @@ impl Monitor {
     /// Adds an event to the history, where it replaces a lower `revision` with the same id. The alert for a
     /// `provisional` event is delayed, because another revision is expected.
     pub(crate) fn revise(&self, draft: Draft, revision: u64, provisional: bool) {
+        let draft = draft.redacted(&self.redactor.borrow());
         let mut event = Event::new(draft, &self.cluster, &self.node, unix_ms());
         self.journal.order(&mut event, unix_ms());
         // Any node may come to send the alert, so the event is pending for the targets of all nodes.

@@ -1,5 +1,6 @@
 //! The PBX: starting, stopping and probing its units, and finding out what this node would start.
 
+mod excerpt;
 pub(crate) mod listeners;
 mod local_data;
 pub(crate) mod needs;

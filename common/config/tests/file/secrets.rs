@@ -10,32 +10,18 @@ use holdfast_config::edit::{Replacement, replace};
 use crate::folder::GOOD;
 
 #[test]
-fn a_public_file_becomes_private_when_it_gains_a_possible_secret() {
+fn neither_a_new_configuration_nor_its_backup_is_readable_by_everyone() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("holdfast.toml");
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-    let old = "[[unit]]\nstart = ['/bin/pbx', '-f']\n";
-    for (before, added, after) in [
-        (0o644, "restarts = 3", 0o644),
-        (0o644, "health_command = [['/bin/probe', 'hunter2']]", 0o600),
-        (0o644, "parameters = { pin = 1234 }", 0o600),
-        (
-            0o644,
-            "[alerts]\nmore_webhooks = ['https://chat.example/hunter2']",
-            0o600,
-        ),
-        (0o640, "parameters = { pin = 1234 }", 0o640),
-        (0o600, "restarts = 3", 0o600),
-    ] {
-        fs::write(&file, old).unwrap();
+    for (before, after) in [(0o644, 0o600), (0o640, 0o640), (0o600, 0o600)] {
+        fs::write(&file, "old").unwrap();
         fs::set_permissions(&file, Permissions::from_mode(before)).unwrap();
-        let mut replacement = Replacement::prepare(&file, old.into(), &format!("{old}{added}")).unwrap();
-        assert_eq!(mode(&file.with_extension("toml.staged")), after, "{added}");
+        let mut replacement = Replacement::prepare(&file, "old".into(), "new").unwrap();
+        assert_eq!(mode(&file.with_extension("toml.staged")), after);
         replacement.commit().unwrap();
-        assert_eq!(
-            (mode(&replacement.finish().unwrap().unwrap()), mode(&file)),
-            (before, after)
-        );
+        assert_eq!(mode(&replacement.finish().unwrap().unwrap()), after);
+        assert_eq!(mode(&file), after);
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use holdfast_config::redact::Redactor;
 use holdfast_config::text;
 use holdfast_host::preflight::find_program;
 use holdfast_logging::escape;
@@ -20,7 +21,6 @@ use tempfile::NamedTempFile;
 
 use super::finding::Report;
 use super::node::Node;
-use super::redact::Redactor;
 use crate::clock::Clock;
 use crate::error::{Error, Result};
 
@@ -97,7 +97,7 @@ impl Contents {
         let json = serde_json::from_str(text).ok().filter(|_| name.ends_with(".json"));
         let text = match json {
             Some(mut value) => {
-                self.redactor.json(&mut value);
+                self.redact_json(&mut value);
                 format!("{value:#}\n")
             }
             None => self.redactor.text(text),
@@ -117,27 +117,18 @@ impl Contents {
                 .missing
                 .push(format!("holdfast.toml: {}: {error}", escape::path(&node.file))),
         }
-        let Some(review) = &node.review else { return };
-        // The logs may be older than the last change of the configuration, so learn the previous version's secrets too.
-        if let Ok(text) = text::read(&PathBuf::from(format!("{}.bak", node.file.display()))) {
-            self.redactor.configuration(&text);
+        if let Some(review) = &node.review {
+            self.redactor.learn_other_files(&node.file, review);
         }
-        let web = review.monitoring().web.as_ref();
-        let webhook = review.monitoring().alerts.webhook.as_ref();
-        let files = [
-            review.draft().map(|draft| &draft.tls.key),
-            web.and_then(|web| Some(&web.tls.as_ref()?.key)),
-            web.and_then(|web| web.token_file.as_ref()),
-            web.and_then(|web| web.password_file.as_ref()),
-            webhook.and_then(|webhook| webhook.token_file.as_ref()),
-        ];
-        for text in files
-            .into_iter()
-            .flatten()
-            .filter(|file| file.is_file())
-            .filter_map(|file| text::read(file).ok())
-        {
-            text.lines().for_each(|line| self.redactor.learn(line));
+    }
+
+    /// Redacts only the strings of a JSON document, so that it keeps its structure.
+    fn redact_json(&self, value: &mut serde_json::Value) {
+        match value {
+            serde_json::Value::String(text) => *text = self.redactor.text(text),
+            serde_json::Value::Array(list) => list.iter_mut().for_each(|value| self.redact_json(value)),
+            serde_json::Value::Object(fields) => fields.values_mut().for_each(|value| self.redact_json(value)),
+            _ => {}
         }
     }
 

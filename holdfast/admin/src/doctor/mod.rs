@@ -12,7 +12,6 @@ mod mtu;
 pub(crate) mod named_files;
 mod network;
 mod node;
-mod redact;
 mod scheduling;
 mod security;
 pub(crate) mod site;

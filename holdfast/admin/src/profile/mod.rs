@@ -118,9 +118,13 @@ impl Layer {
     /// Returns one of the layer's files as a node gets it, with its placeholders filled in. A script is executable.
     fn shared_file(&self, name: &str, fill: &dyn Fn(&str) -> String) -> SharedFile {
         let text = &self.files[name];
+        let mode = if text.starts_with("#!/") { 0o755 } else { 0o644 };
+        // A file of the site's own profile may hold a password, so its copy is not more open than the original.
+        let original = self.directory.as_ref().and_then(|it| it.join(name).metadata().ok());
+        let is_private = original.is_some_and(|it| std::os::unix::fs::MetadataExt::mode(&it) & 0o004 == 0);
         SharedFile {
             path: format!("{}/{name}", self.description.name),
-            mode: if text.starts_with("#!/") { 0o755 } else { 0o644 },
+            mode: if is_private { mode & 0o700 } else { mode },
             contents: fill(text).into(),
         }
     }

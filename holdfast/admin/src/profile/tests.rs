@@ -61,6 +61,26 @@ fn a_profile_changes_and_surrounds_the_units_that_it_extends() {
 }
 
 #[test]
+fn a_private_file_of_a_profile_stays_private() {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    let directory = tempfile::tempdir().unwrap();
+    for (name, text, mode) in [
+        ("profile.toml", "name = 'own'\nfiles = ['open.sh', 'secret.sh']", 0o644),
+        ("units.toml", "[[unit]]\nname = 'web'\nsystemd = 'web'", 0o644),
+        ("open.sh", "#!/bin/sh\n", 0o644),
+        ("secret.sh", "#!/bin/sh\n", 0o640),
+    ] {
+        let path = directory.path().join(name);
+        fs::write(&path, text).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+    }
+    let profile = Profile::load(directory.path().to_str().unwrap()).unwrap();
+    let modes = Vec::from_iter(profile.files(&str::to_owned).iter().map(|file| file.mode));
+    assert_eq!(modes, [0o755, 0o700]);
+}
+
+#[test]
 fn a_mistake_is_named_with_its_file() {
     for (description, units, expected) in [
         ("mout = '/srv'", "", "profile.toml: TOML parse error at line 2"),

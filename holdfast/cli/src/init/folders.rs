@@ -81,7 +81,7 @@ impl OutputDirectory {
         let Pair { certificate, key } = authority.certify_at(name, &addresses_of(config, name))?;
         file(
             &config.file,
-            0o644,
+            0o600,
             &holdfast_config::monitoring::render_initial(config),
         )?;
         file(&config.tls.ca, 0o644, &authority.own().certificate)?;

@@ -213,7 +213,7 @@ impl Join {
             file("node.key", 0o600, key),
         ];
         all.extend(theirs.files);
-        all.push(file(install::CONFIG, edit::safe_mode(0o644, "", &text), text));
+        all.push(file(install::CONFIG, 0o600, text));
         Ok((all, config))
     }
 

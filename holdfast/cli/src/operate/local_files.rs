@@ -163,7 +163,8 @@ async fn show(files: &LocalFiles<'_>, change: &Change) -> Result<()> {
     if blake3::hash(&local).to_string() != change.digest {
         return Ok(say("  It is too large to show, or is still being changed.")?);
     }
-    show_difference(&files.read(change, true, 0).await?, &local)
+    let redactor = holdfast_config::redact::Redactor::for_operators(&files.0.0.file);
+    show_difference(&files.read(change, true, 0).await?, &local, &redactor)
 }
 
 /// Copies each file once into the replicated directories, keeps the files that it replaces, and then dismisses the

@@ -12,6 +12,7 @@ use anyhow::{Result, bail, ensure};
 use clap::Args;
 use holdfast_admin::internal::surveyed_status;
 use holdfast_admin::nodes::Nodes;
+use holdfast_config::redact::Redactor;
 use holdfast_daemon::host::compared::is_equal;
 use holdfast_daemon::report::software::outdated_files;
 use holdfast_host::ANSWER_WITHIN;
@@ -68,6 +69,7 @@ impl SyncFiles {
                 )));
             }
         }
+        let redactor = Redactor::for_operators(&config.file);
         let mut changes = Vec::new();
         let mut failures = Vec::new();
         for node in
@@ -76,7 +78,7 @@ impl SyncFiles {
             match nodes.read_files(node).await {
                 Ok(theirs) => changes.push((
                     node,
-                    compare(&own, &theirs, (&status, nodes.name(node)), &mut failures)?,
+                    compare(&own, &theirs, (&status, nodes.name(node)), &redactor, &mut failures)?,
                 )),
                 Err(error) => failures.push(format!("{error:#}")),
             }
@@ -120,6 +122,7 @@ fn compare(
     own: &Files,
     theirs: &Files,
     (status, peer): (&ClusterStatus, &str),
+    redactor: &Redactor,
     failures: &mut Vec<String>,
 ) -> Result<Vec<Tree>> {
     let digest = |node: &str, key: &str| {
@@ -163,7 +166,7 @@ fn compare(
                     after.gid,
                     after.mode & 0o777
                 ))?,
-                None => show(&name, before, after)?,
+                None => show(&name, before, after, redactor)?,
             }
             differs = true;
         }
@@ -174,7 +177,7 @@ fn compare(
     Ok(needed)
 }
 
-fn show(name: &str, before: Option<&Entry>, after: Option<&Entry>) -> Result<()> {
+fn show(name: &str, before: Option<&Entry>, after: Option<&Entry>, redactor: &Redactor) -> Result<()> {
     let verb = match (before, after) {
         (None, _) => "is added",
         (_, None) => "is removed",
@@ -182,12 +185,22 @@ fn show(name: &str, before: Option<&Entry>, after: Option<&Entry>) -> Result<()>
     };
     say(&format!("{name} {verb}"))?;
     let [before, after] = [before, after].map(|entry| entry.map_or(&[][..], |present| &present.contents));
-    show_difference(before, after)
+    show_difference(before, after, redactor)
 }
 
-/// Prints a unified diff of the two contents.
+/// Prints a unified diff of the two contents, without their secrets.
+pub(super) fn show_difference(before: &[u8], after: &[u8], redactor: &Redactor) -> Result<()> {
+    let lines = difference(before, after, redactor)?;
+    Ok(lines.iter().try_for_each(|line| say(&format!("  {line}")))?)
+}
+
 #[expect(clippy::disallowed_methods, reason = "the directory is new and private")]
-pub(super) fn show_difference(before: &[u8], after: &[u8]) -> Result<()> {
+fn difference(before: &[u8], after: &[u8], redactor: &Redactor) -> Result<Vec<String>> {
+    // A diff may show the lines of a key without the first one, by which the redactor knows them.
+    let has_key = |contents: &[u8]| String::from_utf8_lossy(contents).contains("PRIVATE KEY-----");
+    if has_key(before) || has_key(after) {
+        return Ok(vec!["It has a private key, so its lines are not shown.".to_owned()]);
+    }
     let directory = tempfile::Builder::new()
         .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))
         .tempdir()?;
@@ -200,8 +213,23 @@ pub(super) fn show_difference(before: &[u8], after: &[u8]) -> Result<()> {
         .capture()?;
     let text = String::from_utf8_lossy(&ended.output);
     // The first two lines name the temporary files.
-    Ok(text
-        .lines()
-        .skip(2)
-        .try_for_each(|line| say(&format!("  {}", escape::printable(line))))?)
+    let lines = text.lines().skip(2);
+    Ok(lines.map(|line| escape::printable(&redactor.text(line))).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_difference_shows_that_a_secret_changes_but_not_its_value() {
+        let shown =
+            |before: &str, after: &str| difference(before.as_bytes(), after.as_bytes(), &Redactor::default()).unwrap();
+        assert_eq!(
+            shown("port=1\nsecret=old\n", "port=2\nsecret=new\n")[1..],
+            ["-port=1", "-secret=[redacted]", "+port=2", "+secret=[redacted]"]
+        );
+        let key = |end: &str| format!("-----BEGIN PRIVATE KEY-----\n1\n2\n3\n4\n{end}\n");
+        assert!(!shown(&key("hunter1"), &key("hunter2")).concat().contains("hunter"));
+    }
 }

@@ -151,7 +151,7 @@ impl Options {
             }
         }
         // The configuration comes last, because a repeated command takes it as the sign that all files are installed.
-        all.push(file(CONFIG, 0o644, text));
+        all.push(file(CONFIG, 0o600, text));
         say(&format!(
             "This server is {} ({}) of cluster {}.",
             own.name, own.address, config.cluster.name

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use holdfast_config::redact::Redactor;
 use holdfast_status::Severity;
 
 /// Longer texts, such as the output of a unit, are cut.
@@ -127,6 +128,31 @@ impl Draft {
         self.details.insert(key.to_owned(), value.into());
         self
     }
+
+    /// Removes the secrets that the output of a program may have brought into the texts.
+    pub(crate) fn redacted(mut self, redactor: &Redactor) -> Self {
+        self.message = redactor.text(&self.message);
+        redact_fields(&mut self.details, redactor);
+        self
+    }
+}
+
+fn redact_fields(fields: &mut Map<String, Value>, redactor: &Redactor) {
+    // Advice quotes no program, and its commands must stay whole. A subject identifies its problem.
+    let is_own = |key: &str| matches!(key, "advice" | "subject");
+    for (_, value) in fields.iter_mut().filter(|(key, _)| !is_own(key)) {
+        redact(value, redactor);
+    }
+}
+
+fn redact(value: &mut Value, redactor: &Redactor) {
+    match value {
+        // A single word is an id or a name, on which receivers match.
+        Value::String(text) if text.contains(' ') => *text = redactor.text(text),
+        Value::Array(values) => values.iter_mut().for_each(|value| redact(value, redactor)),
+        Value::Object(fields) => redact_fields(fields, redactor),
+        _ => {}
+    }
 }
 
 fn shorten(text: &mut String) {
@@ -143,5 +169,25 @@ fn shorten_all(value: &mut Value) {
         Value::Array(values) => values.iter_mut().for_each(shorten_all),
         Value::Object(values) => values.values_mut().for_each(shorten_all),
         _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_password_leaves_the_message_and_the_details_and_the_advice_stays_whole() {
+        let output = "pbx failed: password=hunter2";
+        let draft = Draft::new(kind::PROBLEM_RAISED, Severity::Warning, output.to_owned())
+            .with("problem", json!({ "summary": output, "advice": "Set DAYS=0." }))
+            .redacted(&Redactor::default());
+        assert_eq!(draft.message, "pbx failed: password=[redacted]");
+        assert_eq!(
+            draft.details["problem"],
+            json!({ "summary": draft.message, "advice": "Set DAYS=0." })
+        );
     }
 }

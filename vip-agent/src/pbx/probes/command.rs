@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use holdfast_logging::escape::escape;
 use holdfast_system::Program;
 use holdfast_system::program::{self, Output};
 
 use crate::error::{Error, Result, program_of};
+use crate::pbx::excerpt::excerpt;
 use crate::pbx::units::Environment;
 
 /// How much of the last line of the output is reported.
@@ -40,5 +40,5 @@ async fn finish(program: Program, command: String) -> Result<String> {
 fn last_line(output: &[u8]) -> Option<String> {
     let mut lines = output.rsplit(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
     let line = lines.find(|line| !line.is_empty())?;
-    Some(escape(&line[..line.len().min(REPORTED_BYTES)]))
+    Some(excerpt(line, REPORTED_BYTES))
 }

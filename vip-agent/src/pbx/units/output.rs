@@ -7,6 +7,7 @@ use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use holdfast_config::redact::scrub_patterns;
 use holdfast_logging::escape::escape;
 use rustix::fs::{Mode, mkfifoat};
 use tokio::io::AsyncReadExt;
@@ -85,9 +86,10 @@ impl Output {
         Ok(())
     }
 
+    /// Returns the last line for status, without what has the form of a secret.
     pub(super) fn last_line(&self) -> Option<String> {
         let last = self.last.lock().ok()?;
-        (!last.is_empty()).then(|| last.clone())
+        (!last.is_empty()).then(|| scrub_patterns(&last))
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use holdfast_logging::escape::escape;
 use holdfast_system::{Limit, Program};
+
+use crate::pbx::excerpt::excerpt;
 
 /// A check waits for this, and the cause of the end is known without it.
 const READ_WITHIN: Duration = Duration::from_secs(2);
@@ -35,7 +36,7 @@ fn summarise(output: &[u8]) -> Option<String> {
         .split(|byte| *byte == b'\n')
         .map(<[u8]>::trim_ascii)
         .filter(|line| !line.is_empty())
-        .map(|line| escape(&line[..line.len().min(LINE_BYTES_MAX)]))
+        .map(|line| excerpt(line, LINE_BYTES_MAX))
         .collect();
     // One entry of the journal may have many lines.
     let last = &lines[lines.len().saturating_sub(LINES)..];

@@ -1,13 +1,18 @@
-//! Removes secrets from what goes into a support bundle.
+//! Removes secrets from support bundles, events, the output of units, and the differences between files.
 //!
 //! The configuration keeps only the strings that are known to be harmless. In all other text, the values that were
 //! removed from the configuration are replaced, and so is everything that has the form of a secret.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::LazyLock;
 
 use regex_lite::Regex;
 use toml::Value;
+
+use crate::Review;
+use crate::atomic_file::with_suffix;
+use crate::text;
 
 const MARK: &str = "[redacted]";
 
@@ -84,8 +89,14 @@ static PATTERNS: LazyLock<Vec<(Regex, String)>> = LazyLock::new(|| {
         r#"(://[^\s?"']+\?)[^\s"']+"#.to_owned(),
         // The credentials in an HTTP Authorization header.
         r"((?i:bearer|basic) +)[\w.~+/=-]{6,}".to_owned(),
-        // A secret's name, followed by `=` or `:` and the value.
-        format!(r#"({SECRET_NAME}[\w.-]*\\?"? *[=:] *){value}"#),
+        // A line of a configuration file that assigns to a secret's name. The value may have any characters.
+        format!(r"(?m)(^[-+ \t]*[\w.-]*{SECRET_NAME}[\w.-]*[ \t]*=>?[ \t]*).+"),
+        // The same without `=`, as in Redis's `requirepass`.
+        r"(?m)(^[-+ \t]*\w*(?i:pass|password|secret)[ \t]+)\S+$".to_owned(),
+        // A secret's name, followed by `=`, `=>` or `:` and the value. The name may be a quoted key or index.
+        format!(r#"({SECRET_NAME}[\w.-]*\\?["']?\]?[ \t]*(?:=>|[=:])[ \t]*){value}"#),
+        // A parameter in FreeSWITCH's XML.
+        format!(r#"({SECRET_NAME}[\w.-]*["'][ \t]+value=){value}"#),
         // A command-line option with a secret's name, followed by the value.
         format!(r"(--[\w-]*{SECRET_NAME}[\w-]* +){value}"),
         // An environment variable.
@@ -101,27 +112,79 @@ static PATTERNS: LazyLock<Vec<(Regex, String)>> = LazyLock::new(|| {
 static NAMES_SECRET: LazyLock<Regex> = LazyLock::new(|| Regex::new(SECRET_NAME).expect("the pattern is valid"));
 
 #[derive(Default)]
-pub(super) struct Redactor {
+pub struct Redactor {
     /// The values that have been learned, also in the escaped forms in which a log may show them.
     secrets: BTreeSet<String>,
+    /// Words of commands and scripts, any of which may be a secret.
+    guesses: BTreeSet<String>,
+}
+
+/// Returns the forms in which a log may show a value. A very short value has none, because it would match almost
+/// anywhere.
+fn forms_of(secret: &str) -> Vec<String> {
+    let secret = secret.trim_matches(|c: char| c.is_whitespace() || "\"'\u{feff}".contains(c));
+    if secret.len() < 4 {
+        return Vec::new();
+    }
+    vec![
+        secret.escape_debug().to_string(),
+        holdfast_logging::escape::escape(secret),
+        secret.to_owned(),
+    ]
 }
 
 impl Redactor {
-    /// Remembers a value to replace wherever it appears. A very short value is ignored, because it would match almost
-    /// anywhere.
-    pub(super) fn learn(&mut self, secret: &str) {
-        let secret = secret.trim_matches(|c: char| c.is_whitespace() || "\"'\u{feff}".contains(c));
-        if secret.len() >= 4 {
-            let escaped = [
-                secret.escape_debug().to_string(),
-                holdfast_logging::escape::escape(secret),
-            ];
-            self.secrets.extend(escaped.into_iter().chain([secret.to_owned()]));
+    /// Returns a redactor for what the operators of the node with this configuration file read every day. Unlike that
+    /// of a support bundle, it keeps the plain words of the units' commands, such as the name of the PBX.
+    pub fn for_operators(file: &Path) -> Self {
+        let mut redactor = Self::default();
+        redactor.learn_configuration(file);
+        if let Ok(review) = Review::of_file(file) {
+            redactor.learn_other_files(file, &review);
+        }
+        redactor
+            .guesses
+            .retain(|word| word.contains(char::is_alphabetic) && word.contains(char::is_numeric));
+        redactor
+    }
+
+    fn learn_configuration(&mut self, file: &Path) {
+        if let Ok(text) = text::read(file) {
+            self.configuration(&text);
         }
     }
 
+    /// Learns the secrets in the previous version of the configuration `file`, and in the files that it names.
+    pub fn learn_other_files(&mut self, file: &Path, review: &Review) {
+        // A log may be older than the last change of the configuration.
+        self.learn_configuration(&with_suffix(file, ".bak"));
+        let web = review.monitoring().web.as_ref();
+        let webhook = review.monitoring().alerts.webhook.as_ref();
+        let files = [
+            review.draft().map(|draft| &draft.tls.key),
+            web.and_then(|web| Some(&web.tls.as_ref()?.key)),
+            web.and_then(|web| web.token_file.as_ref()),
+            web.and_then(|web| web.password_file.as_ref()),
+            web.map(|web| &web.default_token_file),
+            webhook.and_then(|webhook| webhook.token_file.as_ref()),
+        ];
+        for text in files
+            .into_iter()
+            .flatten()
+            .filter(|file| file.is_file())
+            .filter_map(|file| text::read(file).ok())
+        {
+            text.lines().for_each(|line| self.learn(line));
+        }
+    }
+
+    /// Remembers a value to replace wherever it appears.
+    fn learn(&mut self, secret: &str) {
+        self.secrets.extend(forms_of(secret));
+    }
+
     /// Returns a configuration without its comments and without the strings that may be secret, and learns those.
-    pub(super) fn configuration(&mut self, text: &str) -> String {
+    pub fn configuration(&mut self, text: &str) -> String {
         let Ok(table) = text.parse::<toml::Table>() else {
             text.lines()
                 .filter_map(|line| line.split_once('='))
@@ -185,7 +248,14 @@ impl Redactor {
 
     /// Redacts a command, and learns its arguments. Only the program is kept, if it is an absolute path.
     fn redact_command(&mut self, words: &mut [Value]) {
-        self.learn_words(words.iter().filter_map(Value::as_str));
+        let texts = Vec::from_iter(words.iter().filter_map(Value::as_str));
+        self.learn_words(texts.iter().copied());
+        for pair in texts.windows(2) {
+            let is_secret_option = pair[0].starts_with('-') && (pair[0] == "-a" || NAMES_SECRET.is_match(pair[0]));
+            if is_secret_option && !pair[1].starts_with(['/', '-']) {
+                self.learn(pair[1]);
+            }
+        }
         for (index, word) in words.iter_mut().enumerate() {
             let program = word.as_str().filter(|word| index == 0 && word.starts_with('/'));
             *word = program
@@ -227,12 +297,16 @@ impl Redactor {
             match word.split_once('=') {
                 Some((name, value)) if NAMES_SECRET.is_match(name) || !name.contains(char::is_lowercase) => {
                     let is_path_or_variable = value.starts_with(['/', '$']);
-                    if !is_path_or_variable {
-                        self.learn(value);
+                    match (is_path_or_variable, NAMES_SECRET.is_match(name)) {
+                        (true, _) => {}
+                        (false, true) => self.learn(value),
+                        (false, false) => self.guesses.extend(forms_of(value)),
                     }
                 }
                 Some((_, value)) if !value.trim_matches('=').is_empty() => self.learn_words(value.split('=')),
-                _ if !is_ordinary || (follows_secret_name && !word.starts_with(['/', '-'])) => self.learn(word),
+                _ if !is_ordinary || (follows_secret_name && !word.starts_with(['/', '-'])) => {
+                    self.guesses.extend(forms_of(word));
+                }
                 _ => {}
             }
             let is_name =
@@ -242,26 +316,17 @@ impl Redactor {
     }
 
     /// Returns the text without the learned secrets, and without anything that has the form of a secret.
-    pub(super) fn text(&self, text: &str) -> String {
-        let mut secrets: Vec<&String> = self.secrets.iter().collect();
+    pub fn text(&self, text: &str) -> String {
+        let mut secrets: Vec<&String> = self.secrets.union(&self.guesses).collect();
         // Replace the longest first, so that no part of a secret is left because a shorter one was found inside it.
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         let known = secrets.into_iter().filter(|secret| text.contains(*secret));
         known.fold(scrub_patterns(text), |text, secret| text.replace(secret, MARK))
     }
-
-    /// Redacts a JSON document. It changes only the strings, so that the document keeps its structure.
-    pub(super) fn json(&self, value: &mut serde_json::Value) {
-        match value {
-            serde_json::Value::String(text) => *text = self.text(text),
-            serde_json::Value::Array(list) => list.iter_mut().for_each(|value| self.json(value)),
-            serde_json::Value::Object(fields) => fields.values_mut().for_each(|value| self.json(value)),
-            _ => {}
-        }
-    }
 }
 
-fn scrub_patterns(text: &str) -> String {
+/// Returns the text without anything that has the form of a secret.
+pub fn scrub_patterns(text: &str) -> String {
     PATTERNS.iter().fold(text.to_owned(), |text, (pattern, replacement)| {
         pattern.replace_all(&text, replacement).into_owned()
     })
@@ -273,7 +338,7 @@ mod tests {
 
     #[test]
     fn the_harmless_keys_exist() {
-        let keys = holdfast_config::keys();
+        let keys = crate::keys();
         for key in HARMLESS.iter().chain(&COMMANDS) {
             assert!(keys.iter().any(|known| known == key), "{key}");
         }
@@ -311,6 +376,22 @@ mod tests {
     }
 
     #[test]
+    fn operators_see_the_plain_words_of_commands_but_no_password() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("holdfast.toml");
+        let configuration = r#"
+            [[unit]]
+            start = ["/bin/sh", "-c", "MODE=active DB_PASS=envvalue exec FreeSWITCH -u freeswitch Example4711"]
+            stop = ["/usr/bin/redis-cli", "-a", "changeme", "shutdown"]
+            "#;
+        std::fs::write(&file, configuration).unwrap();
+        assert_eq!(
+            Redactor::for_operators(&file).text("freeswitch is active: FreeSWITCH got envvalue, Example4711, changeme"),
+            "freeswitch is active: FreeSWITCH got [redacted], [redacted], [redacted]"
+        );
+    }
+
+    #[test]
     fn what_has_the_form_of_a_secret_is_removed_without_being_known() {
         for line in [
             "postgres://pbx:hunter2@db/pbx",
@@ -319,6 +400,11 @@ mod tests {
             r#"{"db_password": "a hunter2"}"#,
             "pbx --api-key hunter2",
             "LICENSE=hunter2",
+            "+secret => hunter2",
+            "-password\t= a&b hunter2",
+            "+requirepass hunter2",
+            "$amp_conf['AMPDBPASS'] = 'hunter2';",
+            r#"<param name="password" value="hunter2"/>"#,
             "holdfast join holdfast-join-1.hunter2",
             "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----",
         ] {
