@@ -238,7 +238,7 @@ impl Drain {
         self.drain_and_wait(&WaitForPbx::default())
     }
 
-    /// Gives the drain order, waits for the switchover if the node is active, and warns if the node must not be stopped
+    /// Gives the drain order, waits for the switchover if the node is active, and fails if the node must not be stopped
     /// yet.
     fn drain_and_wait(self, wait: &WaitForPbx) -> Result<()> {
         let node = &self.node;
@@ -262,7 +262,11 @@ impl Drain {
         say(&format!(
             "{node} is drained. It keeps replicating, but does not become active until `holdfast node undrain {node}`."
         ))?;
-        block_on(absence::report(&socket, node, wait.limit_or(absence::CATCH_UP_WITHIN)))
+        block_on(absence::wait_until_dispensable(
+            &socket,
+            node,
+            wait.limit_or(absence::CATCH_UP_WITHIN),
+        ))
     }
 
     pub fn undrain(self) -> Result<()> {

@@ -36,8 +36,8 @@ pub enum Node {
     ///
     /// The command then waits until the PBX is healthy on the node that takes over, and exits with 1 if it fails there.
     ///
-    /// It warns if the other two nodes could not go on without this one. While one of them is catching up, it waits for up to
-    /// five minutes, or as `--timeout` and `--no-wait` say. That warning does not change the exit code.
+    /// It also exits with 1 if the other two nodes could not go on without this one. While one of them is catching up, it
+    /// first waits for up to five minutes, or as `--timeout` and `--no-wait` say. The node stays drained after a failure.
     #[command(name = "drain", after_help = "Example:\n  holdfast node drain n2")]
     DrainWhen {
         #[command(flatten)]

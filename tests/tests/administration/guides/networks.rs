@@ -128,7 +128,7 @@ fn a_remote_third_node_gives_the_quorum_and_outlasts_the_site() {
         let drained = sh(
             first,
             &format!(
-                "holdfast node drain --no-wait {0}; holdfast node undrain {0}",
+                "if holdfast node drain --no-wait {0}; then exit 1; fi; holdfast node undrain {0}",
                 second.name()
             ),
         );
