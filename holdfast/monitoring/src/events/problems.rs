@@ -27,6 +27,8 @@ pub(crate) const TRANSIENT_MS: u64 = 5 * 60 * 1000;
 const PLANNED_MS: u64 = 3_600_000;
 /// Replaces `TRANSIENT_MS` for a critical problem shortly after a failover or the restart of a failed unit.
 const OUTAGE_AFTER_FAILURE_MS: u64 = 15_000;
+/// A stop, maintenance or a drain counts as forgotten once it has been in force for this long.
+const FORGOTTEN_AFTER_MS: u64 = 4 * 3_600_000;
 /// A problem is cleared once it has been absent for this long.
 const CLEAR_AFTER_MS: u64 = 3000;
 
@@ -45,17 +47,27 @@ pub(crate) struct Observation<'a> {
 }
 
 impl Observation<'_> {
+    /// Returns true if the problem is a state that an operator has set and then forgotten. The time of the order counts,
+    /// so that neither a restart nor a failover begins the wait again.
+    fn is_forgotten(&self, problem: &Problem) -> bool {
+        is_intended(problem)
+            && problem.since > 0
+            && self.now_unix_ms.saturating_sub(problem.since) >= FORGOTTEN_AFTER_MS
+    }
+
     /// Returns the severity for the event of a problem that has lasted `age_ms`.
     ///
-    /// It is lowered to `info` for a state that an operator has asked for, and for the absence of a drained node. The
-    /// same applies to a problem that ends automatically, such as a PBX that is starting, unless it lasts.
+    /// It is lowered to `info` for a state that an operator has asked for, and for the absence of a drained node, until
+    /// that order is forgotten. The same applies to a problem that ends automatically, such as a PBX that is starting,
+    /// unless it lasts.
     fn severity_of(&self, problem: &Problem, age_ms: u64) -> Severity {
-        let is_drained = self
-            .problems
-            .iter()
-            .any(|other| other.id == Kind::NodeDrained && other.node == problem.node);
+        if self.is_forgotten(problem) {
+            return problem.severity;
+        }
+        let recent = || self.problems.iter().filter(|other| !self.is_forgotten(other));
+        let is_drained = recent().any(|other| other.id == Kind::NodeDrained && other.node == problem.node);
         let is_under_maintenance = problem.kind().is_some_and(|kind| kind.topic() == Topic::Pbx)
-            && self.problems.iter().any(|other| other.id == Kind::MaintenanceOn);
+            && recent().any(|other| other.id == Kind::MaintenanceOn);
         let is_away = !problem.needs_action || problem.has(Mark::Absence);
         let limit_ms = if problem.is_planned {
             PLANNED_MS
@@ -155,6 +167,10 @@ fn can_observe(observation: &Observation<'_>, raised: &Event) -> bool {
 
 fn raised(observation: &Observation<'_>, problem: &Problem, severity: Severity, lasted_ms: u64) -> Draft {
     let mut message = problem.summary.clone();
+    if observation.is_forgotten(problem) {
+        let age = words::duration((observation.now_unix_ms - problem.since) / 1000);
+        message = format!("{message} (set {age} ago)");
+    }
     if !observation.has_quorum {
         message = format!(
             "{} (seen by {}, without a quorum)",
@@ -267,6 +283,30 @@ mod tests {
         assert_eq!(worst(), Some(Severity::Info));
         run(&mut tracker, &journal, 9, &problems[..1], &["n3"]);
         assert_eq!(worst(), Some(Severity::Warning));
+    }
+
+    #[test]
+    fn a_forgotten_order_raises_an_alarm_once_even_after_a_restart() {
+        for kind in [Kind::NodeDrained, Kind::MaintenanceOn, Kind::PbxStopped] {
+            let journal = Journal::new();
+            let order = [Problem {
+                id: kind.id().into(),
+                since: 1000,
+                needs_action: false,
+                ..problem(kind.severity())
+            }];
+            let mut restarted = Tracker {
+                last_ms: FORGOTTEN_AFTER_MS - 10_000,
+                ..Tracker::default()
+            };
+            assert_eq!(run(&mut restarted, &journal, 9, &order, &[]), [kind::PROBLEM_RAISED]);
+            assert_eq!(journal.open_problems()[0].severity, Severity::Info);
+            assert_eq!(run(&mut restarted, &journal, 60, &order, &[]), [kind::PROBLEM_RAISED]);
+            let alarm = journal.open_problems().pop().unwrap();
+            assert!(alarm.severity >= Severity::Warning, "{alarm:?}");
+            assert!(alarm.message.ends_with("(set 4 h 0 min ago)"), "{alarm:?}");
+            assert_eq!(run(&mut restarted, &journal, 9, &[], &[]), [kind::PROBLEM_CLEARED]);
+        }
     }
 
     #[test]
