@@ -9,6 +9,7 @@ mod prepare;
 mod redeem;
 mod replace;
 pub(crate) mod token;
+mod uninstall;
 
 use clap::Subcommand;
 pub use join::Join;
@@ -53,6 +54,9 @@ pub enum Node {
     /// Let a drained node become active again
     #[command(after_help = "Example:\n  holdfast node undrain n2")]
     Undrain(Drain),
+    /// Fail if stopping Holdfast here would interrupt the service. The package runs this before it is removed
+    #[command(hide = true)]
+    BeforeUninstall(crate::local::Target),
 }
 
 impl Node {
@@ -66,6 +70,7 @@ impl Node {
             Self::DrainWhen { idle, drain, wait } => Ok(drain.drain_when(&idle, &wait)?),
             Self::Drain(command) => Ok(command.drain()?),
             Self::Undrain(command) => Ok(command.undrain()?),
+            Self::BeforeUninstall(target) => uninstall::ensure_harmless(&target),
         }
     }
 }

@@ -131,6 +131,9 @@ fn a_replaced_node_is_complete_and_returns_after_a_crash() {
         (umask 077; echo secret >backup.password); systemctl enable holdfast-backup.timer; holdfast backup expect never");
 
     let [purge, delete] = blocks("install", "Uninstall");
+    sh(n1, "holdfast status | grep '^n1  *active' || holdfast switchover n1");
+    refused(n1, &purge, "n1 is the active node");
+    sh(n1, "systemctl is-active holdfast; holdfast wait");
     assert!(sh(n2, &purge).contains("immutable mount point"));
     sh(
         n2,

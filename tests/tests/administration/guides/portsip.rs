@@ -135,7 +135,7 @@ fn the_readme_leads_from_one_server_to_a_passed_drill_and_back() {
     sh(
         n3,
         &format!(
-            "{}; apt install /tmp/holdfast.deb; docker system prune --all --force
+            "systemctl stop vip-agent holdfast; {}; apt install /tmp/holdfast.deb; docker system prune --all --force
             rm -r /opt/portsip /etc/firewalld/services/* /etc/firewalld/zones/*; systemctl restart firewalld
             ip -4 address flush eth0; ip address add 10.0.0.143/24 dev eth0",
             blocks::<2>("install", "Uninstall").join("\n")
