@@ -83,6 +83,29 @@ fn with_a_record_only_what_both_have_changed_needs_a_decision() {
 }
 
 #[test]
+fn the_sites_comments_stay_and_those_of_the_profile_follow_it() {
+    let unit = |rest: &str| format!("[[unit]]\nname = 'pbx'\n{rest}");
+    let old = unit("# Old a.\na = 1\n# Old b.\nb = 1\nnon_critical = ['x']\ncompare = ['/old']\n");
+    let new = unit("# New a.\na = 2\n# New b.\nb = 2\ncritical_services = ['y']\ncompare = ['/new']\n");
+    let edited = unit(
+        "# Ticket 1.\na = 1 # Ticket 2.\n# Old b.\nb = 1\n# Ticket 3.\nnon_critical = ['x']\n\
+         # Ticket 4.\ncompare = [\n  # Ticket 5.\n  '/ours',\n  '/old',\n] # Ticket 6.\n",
+    );
+    for (recorded, above_b) in [(Some(record(&old, "")), "# New b."), (None, "# Old b.")] {
+        let (update, _) = update(&site(&edited, "", recorded), &record(&new, ""));
+        for kept in [
+            &format!("# Ticket 1.\na = 2 # Ticket 2.\n{above_b}\nb = 2\n"),
+            "# Ticket 3.\ncritical_services = ['y']",
+            "# Ticket 4.\ncompare = [\n  # Ticket 5.\n  '/ours',",
+            "\"/new\"",
+            "] # Ticket 6.",
+        ] {
+            assert!(update.config.contains(kept), "{kept} is not in {}", update.config);
+        }
+    }
+}
+
+#[test]
 fn without_a_record_each_difference_needs_a_decision() {
     let site = site(EDITED, "own\n2\n3\n4\n5\n6", None);
     let (update, asked) = update(&site, &record(NEW, "1\n2\n3\n4\n5\n6\nnew\n"));

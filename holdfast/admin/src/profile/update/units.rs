@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result};
 use holdfast_host::profiles::Record;
-use toml_edit::{ArrayOfTables, DocumentMut, Item, Table};
+use toml_edit::{ArrayOfTables, DocumentMut, Item, RawString, Table};
 
 use super::{Decide, Difference, Site, Update, diff_lines};
 use crate::profile::units::PATH_LISTS;
@@ -142,7 +142,7 @@ fn merge_unit(
         if is_list {
             merge_list(&mut changed, earlier, wanted, key);
         } else {
-            copy_keys(&mut changed, wanted, group);
+            copy_keys(&mut changed, earlier, wanted, group);
         }
         let present = setting(unit, group)?;
         let new = setting(&changed, group)?;
@@ -166,30 +166,67 @@ fn merge_unit(
     Ok(())
 }
 
-/// Copies these keys with their comments, and removes those that the profile lacks.
-fn copy_keys(unit: &mut Table, wanted: &Table, keys: &[&str]) {
-    for key in keys {
-        match wanted.get_key_value(key) {
-            Some((key, value)) => drop(unit.insert_formatted(key, value.clone())),
-            None => drop(unit.remove(key)),
+/// The comments of a setting, each with the whitespace around it.
+#[derive(Default)]
+struct Comments<'a> {
+    above: Option<&'a str>,
+    /// The comment at the end of the value's line.
+    after: Option<&'a str>,
+}
+
+impl<'a> Comments<'a> {
+    fn of(unit: &'a Table, keys: &[&str]) -> Self {
+        let comment = |text: Option<&'a RawString>| text?.as_str().filter(|text| text.contains('#'));
+        let setting = keys.iter().find_map(|key| unit.get_key_value(key));
+        setting.map_or_else(Self::default, |(key, item)| Self {
+            above: comment(key.leaf_decor().prefix()),
+            after: comment(item.as_value().and_then(|value| value.decor().suffix())),
+        })
+    }
+}
+
+/// Copies the keys of one setting, and removes those that the profile lacks. The profile's comments replace only those
+/// that the site is known to have from the profile.
+fn copy_keys(unit: &mut Table, earlier: Option<&Table>, wanted: &Table, keys: &[&str]) {
+    let present = Comments::of(unit, keys);
+    let recorded = earlier.map_or_else(Comments::default, |earlier| Comments::of(earlier, keys));
+    let own = |present: Option<&str>, recorded: Option<&str>| {
+        let is_own = present.map(str::trim) != recorded.map(str::trim);
+        present.filter(|_| is_own).map(str::to_owned)
+    };
+    let own_above = own(present.above, recorded.above);
+    let own_after = own(present.after, recorded.after);
+    for name in keys {
+        let Some((key, item)) = wanted.get_key_value(name) else {
+            unit.remove(name);
+            continue;
+        };
+        let mut key = key.clone();
+        if let Some(comment) = &own_above {
+            key.leaf_decor_mut().set_prefix(comment);
         }
+        let mut item = item.clone();
+        if let Some((value, comment)) = item.as_value_mut().zip(own_after.as_ref()) {
+            value.decor_mut().set_suffix(comment);
+        }
+        unit.insert_formatted(&key, item);
     }
 }
 
 /// Adds and removes the paths that the profile has added and removed. A migration adds paths of its own to these lists,
 /// so without a record none is removed.
 fn merge_list(unit: &mut Table, earlier: Option<&Table>, wanted: &Table, key: &str) {
-    let present = paths(unit, key);
     let earlier = earlier.map(|earlier| paths(earlier, key)).unwrap_or_default();
     let wanted = paths(wanted, key);
-    let mut merged = present.clone();
-    merged.retain(|path| wanted.contains(path) || !earlier.contains(path));
-    merged.extend(
-        wanted
-            .iter()
-            .filter(|path| !present.contains(path) && !earlier.contains(path)),
-    );
-    if merged != present {
-        unit[key] = toml_edit::value(toml_edit::Array::from_iter(merged));
+    let present = paths(unit, key);
+    let mut added = wanted.clone();
+    added.retain(|path| !present.contains(path) && !earlier.contains(path));
+    // An existing list is edited in place, so that it keeps its comments.
+    if let Some(list) = unit.get_mut(key).and_then(Item::as_array_mut) {
+        let is_dropped = |path: &str| earlier.contains(&path) && !wanted.contains(&path);
+        list.retain(|path| !path.as_str().is_some_and(is_dropped));
+        list.extend(added);
+    } else if !added.is_empty() {
+        unit[key] = toml_edit::value(toml_edit::Array::from_iter(added));
     }
 }
