@@ -18,7 +18,10 @@ use vip_agent::Arguments;
 
 fn main() -> anyhow::Result<()> {
     holdfast_config::version::init(holdfast_commit::commit!());
-    let arguments = Arguments::parse();
+    let arguments = Arguments::try_parse().unwrap_or_else(|error| {
+        let printable = Arguments::try_parse_from(holdfast_logging::escape::printable_arguments()).err();
+        printable.unwrap_or_else(|| clap::Error::new(error.kind())).exit()
+    });
     let _log = holdfast_logging::init("info").context("starting the log")?;
     if let Some(service) = &arguments.before_start {
         let decision = vip_agent::before_start(service).context("withdrawing the service's permit")?;

@@ -30,6 +30,12 @@ pub fn printable(text: &str) -> String {
     escape_where(text.as_bytes(), is_control)
 }
 
+/// Returns this program's arguments, each made [`printable`]. A usage error quotes an argument as it is, so the error to
+/// show is the one that these cause.
+pub fn printable_arguments() -> impl Iterator<Item = String> {
+    std::env::args_os().map(|argument| escape_where(argument.as_bytes(), is_control))
+}
+
 /// Returns the bytes that [`escape`] was given.
 pub fn unescape(text: &str) -> Result<Vec<u8>, InvalidEscape> {
     let mut bytes = Vec::with_capacity(text.len());

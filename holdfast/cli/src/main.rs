@@ -2,21 +2,25 @@
 
 mod memory;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
 use holdfast::command::{Arguments, groups};
 use holdfast::internal::{become_worker, follow};
-use holdfast_daemon::escape::printable;
+use holdfast_daemon::escape::{printable, printable_arguments};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 fn main() -> ExitCode {
     holdfast_config::version::init(holdfast_commit::commit!());
     // SAFETY: the process has only just started, so it has no other thread and has closed no descriptor.
     let is_worker = unsafe { become_worker() };
-    let matches = groups::grouped().try_get_matches();
-    let Arguments { command } = matches
-        .and_then(|parsed| Arguments::from_arg_matches(&parsed))
+    let Arguments { command } = parse(std::env::args_os())
+        .map_err(|error| {
+            parse(printable_arguments())
+                .err()
+                .unwrap_or_else(|| clap::Error::new(error.kind()))
+        })
         .unwrap_or_else(|error| {
             // clap exits with 2 on a usage error. From `holdfast health`, a monitor would read that as CRITICAL.
             if error.use_stderr() && std::env::args_os().nth(1).is_some_and(|command| command == "health") {
@@ -41,6 +45,10 @@ fn main() -> ExitCode {
         }
         ExitCode::from(failure)
     })
+}
+
+fn parse(words: impl Iterator<Item = impl Into<OsString> + Clone>) -> clap::error::Result<Arguments> {
+    Arguments::from_arg_matches(&groups::grouped().try_get_matches_from(words)?)
 }
 
 /// Raises the soft limit on open files to the hard limit. A store keeps some thousand files open, and a shell's soft

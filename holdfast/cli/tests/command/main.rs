@@ -31,3 +31,17 @@ fn outcome(output: &Output) -> (i32, String, String) {
         text(&output.stderr),
     )
 }
+
+#[test]
+fn a_usage_error_shows_the_control_characters_of_an_argument_as_text() {
+    const PASTED: &str = "a\x1b]0;title\x07\r\nb";
+    for (arguments, expected) in [
+        (&[PASTED][..], 2),
+        (&["config", "timers", PASTED], 2),
+        (&["health", PASTED], 3),
+    ] {
+        let (code, _, complaint) = outcome(&holdfast(arguments));
+        assert_eq!(code, expected, "{complaint}");
+        assert!(complaint.contains(r"a\x1b]0;title\x07\r\nb"), "{complaint:?}");
+    }
+}
