@@ -37,16 +37,14 @@ fn a_restart_of_the_agent_keeps_the_pbx_and_a_stop_switches_over() {
     let (first, pbx) = settled(&lab);
     first.restart_agent().unwrap();
     wait_unit(&first, "healthy");
+    assert!(pbx.alive() && holds_vip(&lab, first.name()));
+
+    // Not even maintenance leaves a PBX behind.
     holdfast(&first, "maintenance on").unwrap();
     stop_agent(&first);
-    first.start().unwrap();
-    wait_unit(&first, "healthy");
-    assert!(pbx.alive() && holds_vip(&lab, first.name()));
-    holdfast(&first, "maintenance off").unwrap();
-
-    stop_agent(&first);
-    let second = wait_other(&lab, &first);
     assert!(!pbx.alive());
+    let second = wait_other(&lab, &first);
+    holdfast(&second, "maintenance off").unwrap();
     assert_eq!(wait_event(&second, "switchover")["failover"]["from"], first.name());
 
     // The event includes the ten seconds for which the daemon waits for a crashed agent.

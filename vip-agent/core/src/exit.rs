@@ -3,7 +3,10 @@
 //! | Signal | The PBX and the VIP |
 //! |---|---|
 //! | Stop | They are given up gracefully, and the daemon switches over at once. |
-//! | Restart, or a stop during maintenance | The next agent adopts them. A switchover or kill under way is finished. |
+//! | Restart | The next agent adopts them. A switchover or kill under way is finished. |
+//!
+//! Maintenance makes no difference. A standby takes over from a node without an agent in any case, so a PBX that was
+//! left running would be a second one.
 
 use super::Core;
 use crate::clock::BootMs;
@@ -35,7 +38,7 @@ impl Core {
     /// Notes the request to exit, and chooses the row of the table above.
     pub(super) fn hear_exit(&mut self, now: BootMs, is_restart: bool) {
         self.exit_since.get_or_insert(now);
-        self.is_shutting_down |= !is_restart && !self.orders.current().maintenance;
+        self.is_shutting_down |= !is_restart;
     }
 
     /// Turns a requested exit into a shutdown if the node has no role or is giving it up, because the next agent would

@@ -527,13 +527,17 @@ fn a_renewal_that_reached_the_kernel_too_late_is_taken_back() {
 
 #[test]
 fn a_shutdown_on_the_active_node_stops_in_order_then_drops() {
-    let mut world = active(2);
-    world.take();
-    world.step(Event::Shutdown);
-    world.pass_leased(Role::Active, 7, 1000);
-    assert_eq!(world.verbs(), [(1, Verb::Stop), (0, Verb::Stop)]);
-    assert!(world.core.finished());
-    assert_eq!(world.address_until, None);
+    for is_in_maintenance in [false, true] {
+        let mut world = active(2);
+        world.orders.maintenance = is_in_maintenance;
+        world.pass_leased(Role::Active, 7, 200);
+        world.take();
+        world.step(Event::Shutdown);
+        world.pass_leased(Role::Active, 7, 1000);
+        assert_eq!(world.verbs(), [(1, Verb::Stop), (0, Verb::Stop)]);
+        assert!(world.core.finished());
+        assert_eq!(world.address_until, None);
+    }
 }
 
 #[test]

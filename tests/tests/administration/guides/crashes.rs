@@ -101,6 +101,11 @@ fn crashes_count_whoever_restarts_the_service_and_its_error_is_shown() {
     repair(&machines);
 
     let node = active(&machines);
-    sh(node, "holdfast maintenance on; sleep 1; systemctl stop vip-agent");
+    // With this signal, the agent leaves the PBX running.
+    sh(
+        node,
+        "cd /run/systemd/system; mkdir vip-agent.service.d; printf '[Service]\nKillSignal=SIGUSR2\n' >vip-agent.service.d/test.conf
+        systemctl daemon-reload; systemctl stop vip-agent",
+    );
     crash_and_recover(node);
 }
