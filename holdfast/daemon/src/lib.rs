@@ -43,6 +43,7 @@ mod remote;
 mod repair;
 mod replacement;
 mod resync;
+mod shutdown;
 pub mod snapshot;
 mod software;
 mod space;
@@ -254,6 +255,9 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
         }
     }
     hand_over_role(local, parts.agent.units_stop_timeout()).await;
+    if matches!(ended, Ended::Stopped) && backup::is_shutting_down().await {
+        shutdown::keep_quorum(&parts.peers).await;
+    }
     drop(tasks);
     parts.mounts.end_mount().await;
     let _ = sync::blocking(mounts::detach_dead_binds).await;
