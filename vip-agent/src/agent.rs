@@ -274,9 +274,12 @@ impl Agent {
             events: helpers.events,
             reloads: helpers.reloads,
             reloading: None,
-            notify: Notify::start()?,
+            notify: Notify::start(&config.timers)?,
             exits: helpers.exits,
-            watchdog: config.watchdog.as_ref().map(Watchdog::new),
+            watchdog: config
+                .watchdog
+                .as_ref()
+                .map(|settings| Watchdog::new(settings, &config.timers)),
             is_reset_pending: false,
             last_keepalive_at: BootMs(0),
             shutdown_deadline: None,

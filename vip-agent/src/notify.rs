@@ -4,22 +4,28 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
+use holdfast_config::Timers;
 use sd_notify::NotifyState;
 use tracing::warn;
 
 use crate::error::{Error, Result};
 use crate::realtime;
 
+/// `Timers::service_watchdog` relies on a notification at least this often.
+const ALIVE_EVERY: Duration = Duration::from_secs(1);
+
 pub(crate) struct Notify {
     queue: SyncSender<NotifyState<'static>>,
     /// How often `alive` must be called, or `None` if the service has no `WatchdogSec=`.
     pub watchdog_every: Option<Duration>,
+    /// The timeout that replaces `WatchdogSec=`.
+    watchdog_timeout: Option<Duration>,
 }
 
 impl Notify {
     /// Starts the thread that sends the notifications. `sd_notify` blocks while systemd does not read, so the VIP would
     /// expire if the agent's loop called it.
-    pub(crate) fn start() -> Result<Self> {
+    pub(crate) fn start(timers: &Timers) -> Result<Self> {
         let (queue, states) = sync_channel(16);
         let thread = thread::Builder::new().name("notify".to_owned()).spawn(move || {
             realtime::ask_for_priority();
@@ -33,12 +39,21 @@ impl Notify {
             doing: "starting the thread that notifies systemd".to_owned(),
             source,
         })?;
-        let watchdog_every = sd_notify::watchdog_enabled().map(|timeout| timeout / 3);
-        Ok(Self { queue, watchdog_every })
+        let watchdog_timeout = sd_notify::watchdog_enabled().map(|configured| timers.service_watchdog(configured));
+        Ok(Self {
+            queue,
+            watchdog_every: watchdog_timeout.map(|_| ALIVE_EVERY),
+            watchdog_timeout,
+        })
     }
 
     pub(crate) fn ready(&self) {
         self.send(NotifyState::Ready);
+        if let Some(timeout) = self.watchdog_timeout {
+            self.send(NotifyState::WatchdogUsec(
+                timeout.as_micros().try_into().unwrap_or(u32::MAX),
+            ));
+        }
     }
 
     pub(crate) fn alive(&self) {

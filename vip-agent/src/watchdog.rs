@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use holdfast_config::Watchdog as Settings;
+use holdfast_config::{Timers, Watchdog as Settings};
 use tracing::{info, warn};
 
 use crate::clock::{self, BootMs};
@@ -53,12 +53,15 @@ impl Shared {
 }
 
 impl Watchdog {
-    pub(crate) fn new(settings: &Settings) -> Self {
+    pub(crate) fn new(settings: &Settings, timers: &Timers) -> Self {
         let shared = Arc::new(Shared::default());
         let (end, stop_requests) = channel();
         let (exit_guard, thread_exited) = channel();
         let feeder = Feeder {
-            settings: settings.clone(),
+            settings: Settings {
+                timeout: timers.machine_watchdog(settings.timeout),
+                ..settings.clone()
+            },
             shared: shared.clone(),
             stop_requests,
             _exit_guard: exit_guard,

@@ -38,8 +38,7 @@ pub(crate) fn check(document: &Document, raw: &raw::Timers) -> Timers {
 
 #[doc(hidden)]
 impl Timers {
-    /// This election timeout outlasts the usual pauses of a virtual machine. It stays below the ten seconds after which
-    /// systemd's watchdog ends the daemon.
+    /// This election timeout outlasts the usual pauses of a virtual machine.
     pub const FOR_VIRTUAL_MACHINES: Duration = Duration::from_secs(8);
     /// A PBX that restores its calls loses little by a needless failover, and more by a slow one.
     pub const FOR_RESTORED_CALLS: Duration = Duration::from_secs(3);
@@ -47,6 +46,18 @@ impl Timers {
     /// Returns how long the active node may be silent before it is replaced.
     pub fn election_timeout(&self) -> Duration {
         self.tick * self.election_ticks
+    }
+
+    /// Returns the timeout for a watchdog of one of Holdfast's processes, so that it does not fire in a pause of the
+    /// machine that these timers tolerate. It is at least `configured`, and assumes a feed at least once a second.
+    pub fn service_watchdog(&self, configured: Duration) -> Duration {
+        configured.max(self.election_timeout() + Duration::from_secs(2))
+    }
+
+    /// Works like `service_watchdog`, for the watchdog that resets the machine. It gives systemd the time to restart a
+    /// hung agent first.
+    pub fn machine_watchdog(&self, configured: Duration) -> Duration {
+        configured.max(self.service_watchdog(Duration::ZERO) + Duration::from_secs(5))
     }
 
     /// Returns these timers with this election timeout. A disk may then stall a little longer than a machine may pause.
@@ -63,6 +74,24 @@ impl Timers {
             election_ticks: ticks.try_into().unwrap_or(u32::MAX),
             disk_stall,
             ..self.clone()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_watchdog_fires_within_a_tolerated_pause() {
+        let seconds = Duration::from_secs;
+        for (election_s, agent_s, daemon_s, machine_s) in
+            [(1, 5, 10, 10), (3, 5, 10, 10), (8, 10, 10, 15), (30, 32, 32, 37)]
+        {
+            let timers = Timers::default().with_election_timeout(seconds(election_s));
+            assert_eq!(timers.service_watchdog(seconds(5)), seconds(agent_s));
+            assert_eq!(timers.service_watchdog(seconds(10)), seconds(daemon_s));
+            assert_eq!(timers.machine_watchdog(seconds(10)), seconds(machine_s));
         }
     }
 }

@@ -221,7 +221,7 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
     snapshot::remove_leftovers(local).await;
     let servers = listen::start(&local.live, &parts.monitor, &parts.peers.client, socket, port).await?;
     let tasks = wiring::Tasks::start(&parts, &repairer, &replacements, &replica.reach);
-    notify::send(notify::State::Ready);
+    notify::ready(&local.config.timers);
     let mut watchdog = tokio::time::interval(std::time::Duration::from_secs(1));
     let mut offers = OfferWatch::default();
     let ended = loop {

@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
+use holdfast_config::Timers;
 pub(crate) use sd_notify::NotifyState as State;
 
 /// The queue of a separate thread that sends the notifications. `sd_notify` blocks while systemd does not read, and the
@@ -25,6 +26,16 @@ static QUEUE: LazyLock<SyncSender<State<'static>>> = LazyLock::new(|| {
 /// Queues a notification. It is not an error if systemd does not listen or the queue is full.
 pub(crate) fn send(state: State<'static>) {
     let _ = QUEUE.try_send(state);
+}
+
+/// Reports that the daemon has started, and adapts systemd's watchdog to the timers. That must not happen earlier,
+/// because it also starts the watchdog.
+pub(crate) fn ready(timers: &Timers) {
+    send(State::Ready);
+    if let Some(configured) = sd_notify::watchdog_enabled() {
+        let timeout = timers.service_watchdog(configured);
+        send(State::WatchdogUsec(timeout.as_micros().try_into().unwrap_or(u32::MAX)));
+    }
 }
 
 /// Feeds systemd's watchdog once a second until this value is dropped. It is used while the daemon changes from serving

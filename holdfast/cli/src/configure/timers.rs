@@ -32,7 +32,7 @@ pub struct SetTimers {
     config: PathBuf,
 }
 
-/// Accepts 1 to 9 seconds. More would not help, because systemd's watchdog ends a daemon that has paused for ten.
+/// Accepts 1 to 9 seconds, which is the range for which the other timers are derived.
 fn parse_election_timeout(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_secs(1)..=Duration::from_secs(9);
     let timeout = humantime::parse_duration(text)

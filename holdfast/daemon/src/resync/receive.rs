@@ -76,7 +76,7 @@ pub(crate) async fn receive(
     let servers = listen::start(&live, &monitor, &peers, local, remote).await?;
 
     let mount = standby_mount(&config, &progress);
-    notify::send(notify::State::Ready);
+    notify::ready(&config.timers);
     tracing::info!("this node is being resynced");
     let mut work = {
         let (progress, runtime, stop) = (progress.clone(), Runtime::current(), stop.clone());
