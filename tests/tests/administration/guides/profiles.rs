@@ -88,11 +88,12 @@ fn a_volume_is_migrated_with_the_files_and_classes_of_the_kamailio_profile() {
         "echo 'none /var/lib/pbx tmpfs mode=755' >/etc/fstab; mkdir -p /var/lib/pbx/hidden; mount /var/lib/pbx
         install -d -o redis -g redis /var/lib/pbx/redis; systemctl start pbx",
     );
-    let migrate = "holdfast migrate /var/lib/pbx --profile kamailio --yes";
-    refused(n1, &format!("{migrate} --stop true"), "/etc/fstab");
+    let migrate = "holdfast migrate /var/lib/pbx --profile kamailio";
+    refused(n1, &format!("{migrate} --yes --stop true"), "/etc/fstab");
     write(n1, "/etc/fstab", "");
-    refused(n1, migrate, "--stop");
-    sh(n1, &format!("{migrate} --stop 'systemctl stop pbx'"));
+    refused(n1, &format!("{migrate} --yes"), "--stop");
+    // The stand-in fails the profile's probes, which only an answer to the question accepts.
+    sh(n1, &format!("echo yes | {migrate} --stop 'systemctl stop pbx'"));
     sh(
         n1,
         "cd /var/lib; cmp pbx/calls pbx.before-holdfast/calls; test -d pbx.before-holdfast-hidden/hidden",

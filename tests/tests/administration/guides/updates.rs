@@ -45,13 +45,15 @@ fn a_site_follows_its_profile_and_keeps_its_own_edits() {
     sh(n1, PROFILE);
     let migrate = format!("holdfast migrate --profile /root/office --vip {VIP}/24");
 
-    // A dry run finds a probe that the running PBX does not pass.
+    // A dry run and `--yes` both refuse a probe that the running PBX does not pass.
     sh(n1, "sed -i s/starts/absent/ /root/office/probe");
-    refused(
-        n1,
-        &format!("{migrate} --dry-run"),
-        "check the probe's address, port or script",
-    );
+    for option in ["--dry-run", "--yes"] {
+        refused(
+            n1,
+            &format!("{migrate} {option}"),
+            "check the probe's address, port or script",
+        );
+    }
     sh(
         n1,
         "sed -i s/absent/starts/ /root/office/probe; printf '[classes]\n\"var/lib/pbx\" = \"logs\"\n' >>/root/office/profile.toml",

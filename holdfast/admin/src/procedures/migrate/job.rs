@@ -38,6 +38,7 @@ const AGENT_RESTART: Duration = Duration::from_secs(2);
 const DAEMON_RESTART: Duration = Duration::from_secs(5);
 /// Once this node has the new configuration, a peer that has died meanwhile is awaited no longer than this.
 const PEERS_WITHIN: Duration = Duration::from_secs(3);
+const PROBE_AGAIN_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Serialize, Deserialize)]
 pub(in crate::procedures) struct Job {
@@ -465,7 +466,13 @@ impl Job {
             return Ok(None);
         }
         let mut critical = future.units.iter().filter(|unit| unit.critical);
-        let failure = critical.find_map(|unit| unit_check::probe(&future, &self.text, &self.files, unit).err());
+        let probe = |unit: &Unit| unit_check::probe(&future, &self.text, &self.files, unit);
+        // A single failure may be a lost packet, or a PBX that is busy for a moment.
+        let probe_again = |unit: &Unit| {
+            std::thread::park_timeout(PROBE_AGAIN_AFTER);
+            probe(unit)
+        };
+        let failure = critical.find_map(|unit| probe(unit).or_else(|_| probe_again(unit)).err());
         Ok(failure.map(|error| format!("{error:#}. The PBX runs, so check the probe's address, port or script")))
     }
 
@@ -473,6 +480,8 @@ impl Job {
     fn confirm(&mut self, cx: &Context<'_>) -> Result<()> {
         self.show_consequences(cx)?;
         if let Some(why) = self.failing_probe(cx)? {
+            // Only somebody who has read the reason may go on.
+            ensure!(!cx.is_confirmed, "{why}. To migrate despite that, leave out --yes");
             cx.say(&escape::printable(&format!("WARNING: {why}.")));
         }
         let start = last_start_time(&self.future_config(cx)?.units);
