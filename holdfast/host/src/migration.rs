@@ -76,7 +76,7 @@ pub fn equip(running: &Config, request: &MigrateRequest) -> Result<(Vec<String>,
     }
     let future = holdfast_config::parse_without_keys(&running.file, &request.text)?;
     let source = future.cluster.nodes[future.this].name.clone();
-    let mut notes = crate::survey::prepare_or_warn(&future);
+    let mut notes = crate::survey::or_warning(crate::survey::prepare_fail2ban(&future, &[]));
     if let Some(equipment) = request.equipment.as_ref().filter(|_| future.this != running.this) {
         let (early, _) = crate::equipment::split(equipment);
         let may_replace = true;
@@ -213,6 +213,10 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     }
     if crate::is_in_servers_network() {
         services::disable([services::ADDRESS])?;
+    }
+    if let Some(vips) = &future.vip {
+        // A failure must not keep the PBX down. Status reports a file that still has the VIP.
+        let _ = crate::network_files::remove_vips(running, vips);
     }
     edit::replace(file, &edited).with_context(|| format!("writing {}", escape::path(file)))
 }

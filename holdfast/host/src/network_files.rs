@@ -1,12 +1,19 @@
-//! Reads the files of ifupdown, netplan, systemd-networkd and NetworkManager. Holdfast never changes them.
+//! Reads the files of ifupdown, netplan, systemd-networkd and NetworkManager. `removal` takes the VIP out of them.
+
+mod edit;
+mod removal;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 
+use self::edit::{Format, assigns};
+pub use self::removal::{editable_files, remove_vips};
 use crate::files::entries;
 use crate::{output, shell_line};
+
+const NETPLAN: &str = "/etc/netplan";
 
 fn ifupdown_files() -> impl Iterator<Item = PathBuf> {
     entries("/etc/network/interfaces.d".as_ref()).chain(["/etc/network/interfaces".into()])
@@ -17,19 +24,41 @@ fn text_of(file: impl AsRef<Path>) -> String {
     String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
 }
 
+fn with_extension(directory: &Path, extension: &'static str) -> impl Iterator<Item = PathBuf> + use<> {
+    entries(directory).filter(move |path| path.extension().is_some_and(|found| found == extension))
+}
+
 /// Returns the files that give this server the address.
 pub fn with_address(address: IpAddr) -> Vec<PathBuf> {
-    let ending = |directory: &Path, extension: &'static str| {
-        entries(directory).filter(move |it| it.extension().is_some_and(|it| it == extension))
-    };
+    assigning(address).into_iter().map(|(_, file)| file).collect()
+}
+
+/// Works like `with_address`, and also returns the format of each file.
+fn assigning(address: IpAddr) -> Vec<(Format, PathBuf)> {
     let networkd = Path::new("/etc/systemd/network");
-    ending("/etc/netplan".as_ref(), "yaml")
-        .chain(entries("/etc/NetworkManager/system-connections".as_ref()))
-        .chain(ending(networkd, "network"))
-        .chain(ending(networkd, "d").flat_map(|it| ending(&it, "conf")))
-        .chain(ifupdown_files())
-        .filter(|file| assigns(&text_of(file), address))
+    let drop_ins = with_extension(networkd, "d").flat_map(|directory| with_extension(&directory, "conf"));
+    let networkd = with_extension(networkd, "network").chain(drop_ins);
+    let connections = entries("/etc/NetworkManager/system-connections".as_ref());
+    with_extension(NETPLAN.as_ref(), "yaml")
+        .map(|file| (Format::Netplan, file))
+        .chain(connections.map(|file| (Format::NetworkManager, file)))
+        .chain(networkd.map(|file| (Format::Networkd, file)))
+        .chain(ifupdown_files().map(|file| (Format::Ifupdown, file)))
+        .filter(|(format, file)| assigns(*format, &text_of(file), address))
         .collect()
+}
+
+/// Returns a name for Holdfast's netplan file that sorts after the site's `files`. netplan reads the files in the order
+/// of their names. The first address becomes the source of outgoing packets, and a VLAN must be defined before it is
+/// extended.
+fn last_netplan_name(files: impl Iterator<Item = PathBuf>) -> String {
+    const USUAL: &str = "zz-holdfast.yaml";
+    let names = files.filter_map(|file| Some(file.file_name()?.to_string_lossy().into_owned()));
+    match names.filter(|name| !name.ends_with("holdfast.yaml")).max() {
+        // An underscore sorts after the dot.
+        Some(last) if last.as_str() > USUAL => format!("{}_holdfast.yaml", last.trim_end_matches(".yaml")),
+        _ => USUAL.to_owned(),
+    }
 }
 
 /// Returns the shell commands that add `new` next to the address `present`, now and at every boot.
@@ -75,7 +104,9 @@ pub fn commands_to_add(present: IpAddr, new: &str) -> Result<Vec<String>> {
     .unwrap_or_default();
     let mut commands =
         if let Some(id) = network.and_then(|name| name.strip_prefix("10-netplan-")?.strip_suffix(".network")) {
-            const FILE: &str = "/etc/netplan/90-holdfast.yaml";
+            let directories = [NETPLAN, "/run/netplan", "/lib/netplan"].into_iter();
+            let files = directories.flat_map(|directory| with_extension(directory.as_ref(), "yaml"));
+            let file = format!("{NETPLAN}/{}", last_netplan_name(files));
             let kind = value(format!("/sys/class/net/{interface}/uevent"), "DEVTYPE=")
                 .filter(|it| ["bond", "bridge", "vlan"].contains(&&**it));
             let kind = kind.as_deref().unwrap_or("ethernet");
@@ -83,9 +114,12 @@ pub fn commands_to_add(present: IpAddr, new: &str) -> Result<Vec<String>> {
                 write(
                     format!(r#"network: {{version: 2, {kind}s: {{{id}: {{addresses: ["{new}"]}}}}}}\n"#),
                     ">",
-                    FILE,
+                    &file,
                 ),
-                format!("chmod 600 {FILE}; netplan generate; networkctl reload"),
+                format!(
+                    "chmod 600 {}; netplan generate; networkctl reload",
+                    shell_line(&[&file])
+                ),
             ]
         } else if let Some(name) = network {
             let directory = format!("/etc/systemd/network/{name}.d");
@@ -131,61 +165,24 @@ pub fn commands_to_add(present: IpAddr, new: &str) -> Result<Vec<String>> {
     Ok(commands)
 }
 
-/// Returns true if a line of the text assigns the address to an interface. A route, a rule or a list of name servers
-/// may also contain the address, and does not count.
-fn assigns(text: &str, address: IpAddr) -> bool {
-    let assigns = |line: &str| {
-        let line = line.split('#').next().unwrap_or_default().trim().to_ascii_lowercase();
-        let words = Vec::from_iter(
-            line.split(|c: char| c.is_whitespace() || "=,[]\"'".contains(c))
-                .filter(|it| !it.is_empty()),
-        );
-        let Some(at) = words
-            .iter()
-            .position(|word| word.split('/').next().and_then(|it| it.parse().ok()) == Some(address))
-        else {
-            return false;
-        };
-        // The words before the address decide. Where a name server could have the same form, a prefix is required. The
-        // test below has an example of each form.
-        match words[..at] {
-            ["address"] => true,
-            ["-"] => words[at].contains('/'),
-            [first, ..] if first.starts_with("address") => words[at].contains('/'),
-            ["up" | "post-up", _, "a" | "addr" | "address", "add"] => true,
-            _ => false,
-        }
-    };
-    text.lines().any(assigns)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn only_a_line_that_assigns_the_address_counts() {
-        let counts = |line: &str| assigns(&line.replace("VIP", "10.0.0.13"), [10, 0, 0, 13].into());
-        for line in [
-            "  address VIP",
-            "Address=VIP/24",
-            "address2=VIP/24,10.0.0.1",
-            " - \"VIP/24\"",
-            "addresses: [10.0.0.2/24, VIP/24]",
-            "up ip addr add VIP/24 dev eth0",
+    fn the_netplan_file_sorts_after_those_of_the_site() {
+        for last in [
+            "50-cloud-init.yaml",
+            "99_config.yaml",
+            "voice.yaml",
+            "zz.yaml",
+            "zzz-last.yaml",
         ] {
-            assert!(counts(line), "{line}");
-        }
-        for line in [
-            "# address VIP",
-            "address VIP1/24",
-            "addresses: [VIP]",
-            "- VIP",
-            "- from: VIP/32",
-            "From=VIP/32",
-            "DNS=VIP",
-        ] {
-            assert!(!counts(line), "{line}");
+            let site = ["01-base.yaml", last].map(PathBuf::from);
+            let name = last_netplan_name(site.iter().cloned());
+            assert!(name.as_str() > last, "{name} {last}");
+            // A second run replaces the file of the first.
+            assert_eq!(last_netplan_name(site.into_iter().chain([name.clone().into()])), name);
         }
     }
 }

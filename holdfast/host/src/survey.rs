@@ -101,6 +101,15 @@ pub fn with_jails(config: &Config, jails: &Result<Jails>) -> Vec<Notice> {
 /// Makes the changes that need no confirmation from the operator, and returns a sentence about each. `pbx_jails` names
 /// the jails that read a replicated log on other nodes.
 pub fn prepare(config: &Config, pbx_jails: &[String]) -> Result<Vec<String>> {
+    let mut notes = prepare_fail2ban(config, pbx_jails)?;
+    if let Some(vips) = &config.vip {
+        notes.extend(network_files::remove_vips(config, vips)?);
+    }
+    Ok(notes)
+}
+
+/// The part of `prepare` that may precede a migration, during which the old PBX still needs its address at boot.
+pub(crate) fn prepare_fail2ban(config: &Config, pbx_jails: &[String]) -> Result<Vec<String>> {
     let has_changed = Fail2ban::find().map_or(Ok(false), |it| it.prepare(config, pbx_jails))?;
     Ok(Vec::from_iter(
         has_changed.then(|| "fail2ban now exempts the cluster's addresses.".to_owned()),
@@ -109,7 +118,11 @@ pub fn prepare(config: &Config, pbx_jails: &[String]) -> Result<Vec<String>> {
 
 /// Works like `prepare`, but turns a failure into a warning, for a procedure that can continue without these changes.
 pub fn prepare_or_warn(config: &Config) -> Vec<String> {
-    prepare(config, &[]).unwrap_or_else(|error| {
+    or_warning(prepare(config, &[]))
+}
+
+pub(crate) fn or_warning(prepared: Result<Vec<String>>) -> Vec<String> {
+    prepared.unwrap_or_else(|error| {
         vec![format!(
             "WARNING: {error:#}. Fix that, and run `holdfast node prepare`."
         )]

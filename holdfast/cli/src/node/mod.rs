@@ -30,7 +30,7 @@ pub enum Node {
     /// Create a new certificate and key for a node. A running daemon uses them without a restart
     #[command(after_help = "Example:\n  holdfast node certify --ca /media/ca")]
     Certify(certify::Certify),
-    /// Adapt this server's firewall and fail2ban, and fetch the PBX's files that it lacks. Setup, join and migrate do this too
+    /// Adapt this server's firewall, fail2ban and network files, and fetch the PBX's files that it lacks. Setup, join and migrate do this too
     #[command(after_help = "Example:\n  holdfast node prepare")]
     Prepare(prepare::Prepare),
     /// Keep a node from being active. If it is active, this causes a switchover, which interrupts calls briefly

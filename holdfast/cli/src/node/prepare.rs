@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_admin::install;
 use holdfast_admin::nodes::Nodes;
 use holdfast_config::defaults;
-use holdfast_daemon::host::survey;
+use holdfast_daemon::host::{leaving, survey};
 
 use crate::escape::printable;
 use crate::output::say;
@@ -26,6 +26,10 @@ pub struct Prepare {
 impl Prepare {
     pub(super) fn run(self) -> Result<()> {
         let config = holdfast_config::load(&self.config)?;
+        ensure!(
+            leaving::state(&config.file).is_none(),
+            "this server has left its cluster. Nothing was changed"
+        );
         // The error is ignored, because the command must also work while the daemon is stopped.
         let status = local::run(Nodes(&config).status(config.this)).unwrap_or_default();
         let pbx_jails: Vec<_> = status

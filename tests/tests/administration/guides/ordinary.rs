@@ -189,7 +189,7 @@ fn another_version_serves_only_when_it_is_accepted(active: &Machine, standby: &M
 }
 
 #[test]
-fn a_restart_of_networkd_moves_nothing_and_a_vip_in_its_files_is_reported() {
+fn a_restart_of_networkd_moves_nothing_and_a_vip_in_its_files_is_removed_or_reported() {
     const FILE: &str = "/etc/systemd/network/10-lan.network";
     let machines = Machines::boot_empty(ADDRESSES, VIP).unwrap();
     let [n1, ..] = install(&machines);
@@ -208,14 +208,11 @@ fn a_restart_of_networkd_moves_nothing_and_a_vip_in_its_files_is_reported() {
     let migrate =
         format!("echo Address={VIP}/24 >>{FILE}; holdfast migrate /var/lib/pbx --service pbx --vip {VIP}/24 --yes");
     assert!(sh(n1, &migrate).contains(FILE));
+    assert!(!sh(n1, &format!("cat {FILE}")).contains(VIP));
+    sh(n1, &format!("cp /etc/holdfast/replaced/*{FILE} {FILE}"));
     wait_output(n1, "holdfast status || true", "vip-in-network-file");
     let starts = sh(n1, "cat /var/lib/pbx/starts");
-    for change in [
-        "true",
-        &format!("sed -i '$d' {FILE}"),
-        "true",
-        "networkctl reconfigure eth0",
-    ] {
+    for change in ["true", "holdfast node prepare", "true", "networkctl reconfigure eth0"] {
         sh(
             n1,
             &format!(

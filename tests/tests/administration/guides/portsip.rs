@@ -129,7 +129,7 @@ fn the_readme_leads_from_one_server_to_a_passed_drill_and_back() {
     assert!(sh(n1, &format!("echo yes | {drill}")).contains("The drill passed"));
     wait_phone(&machines);
     wait_output(active(&machines), COUNT, "18");
-    sh(n1, "sed -i 2,3d /etc/network/interfaces; holdfast wait");
+    sh(n1, &format!("! grep {VIP} /etc/network/interfaces && holdfast wait"));
 
     // The replacement machine has another address, and has Docker and firewalld but nothing of PortSIP.
     sh(

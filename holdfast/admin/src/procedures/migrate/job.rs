@@ -15,7 +15,7 @@ use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, Unit};
 use holdfast_host::migration::{self, aside};
 use holdfast_host::preflight::network::is_local;
-use holdfast_host::services;
+use holdfast_host::{network_files, services};
 use holdfast_proto::control::{Account, SharedFile};
 use holdfast_proto::setup::{Equipment, MigrateRequest};
 use holdfast_status::internal::Owner;
@@ -355,18 +355,27 @@ impl Job {
 
     /// Returns what the operator must know about the VIP before confirming, and refuses the address of another host.
     fn describe_vip(&self, cx: &Context<'_>) -> Result<String> {
-        let vip = self
+        let vips = self
             .future_config(cx)?
             .vip
-            .context("the new configuration has no VIP")?
-            .address;
+            .context("the new configuration has no VIP")?;
+        let vip = vips.address;
         if cx.config()?.vip.is_some() {
             return Ok(format!("Phones must then use the cluster's VIP, {vip}."));
         }
         if is_local(vip) {
-            return Ok(format!(
-                "Holdfast then manages {vip}. Afterwards, remove it from this server's network files before its next boot."
-            ));
+            let files: Vec<_> = network_files::editable_files(&cx.config()?, &vips)
+                .iter()
+                .map(escape::path)
+                .collect();
+            return Ok(match files.is_empty() {
+                true => format!("Holdfast then manages {vip}. Afterwards, remove it from whatever assigns it at boot."),
+                false => format!(
+                    "Holdfast then manages {vip}. It removes the address from {}, and keeps a copy below {}.",
+                    words::list(&files),
+                    escape::path(cx.config_file.with_file_name("replaced"))
+                ),
+            });
         }
         ensure!(
             !install::is_in_use(vip)?,
