@@ -35,12 +35,13 @@ pub mod recordings;
 mod recover;
 pub mod restore;
 mod runner;
+pub mod timers;
 mod unit_check;
 
 #[doc(hidden)]
 pub mod internal {
     pub use crate::doctor::named_files::left_to_operator;
-    pub use crate::doctor::site::{Lack, is_virtual_machine, lacks};
+    pub use crate::doctor::site::{Lack, lacks};
     pub use crate::migrate::named_files::{Common, Need, is_shared};
     pub use crate::pbx::{
         is_working, obstacle_to_start, obstacle_to_start_of, settled_status, surveyed_status, wait_until_running,

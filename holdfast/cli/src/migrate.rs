@@ -16,7 +16,7 @@ use clap::Args;
 use holdfast_admin::migrate::{Data, jobs, projects};
 use holdfast_admin::procedures::Ended;
 use holdfast_admin::procedures::migrate::{Migration, NAME, add_directories, convert_links};
-use holdfast_admin::{import, internal};
+use holdfast_admin::{import, internal, timers};
 use holdfast_config::preflight::files::resolve_parent;
 use holdfast_config::{ClassRule, Config, Unit, defaults, edit, text};
 use holdfast_daemon::host::migration::{aside, binds, links};
@@ -230,6 +230,12 @@ impl Migrate {
             &config,
             is_bound.then(discovery).transpose()?.map(|found| found.classes()),
         )?;
+        let restores_calls = timers::restores_calls(&discovery()?.units, self.profile.as_ref());
+        let corrected = timers::corrected(&config, timers::is_virtual_machine(), restores_calls);
+        let text = match &corrected {
+            Some(timers) => edit::with_timers(&config.file, &text, timers)?,
+            None => text,
+        };
         let unconfirmed_files = RefCell::default();
         let migration = Migration {
             data,
@@ -248,7 +254,8 @@ impl Migrate {
                 Ok(MigrateRequest { text, ..request })
             },
             unconfirmed_files: &|| unconfirmed_files.take(),
-            with_classes: (with_classes.classes != config.classes).then(|| text.clone()),
+            with_classes: (with_classes.classes != config.classes || corrected.is_some()).then(|| text.clone()),
+            new_timeout: corrected.map(|timers| timers.election_timeout()),
             stop: self.stop.as_deref(),
             start: self.start.as_deref(),
             accept: self.accept,

@@ -1,18 +1,15 @@
 //! Finds what a cluster with a PBX, a *site*, still lacks: suitable timers, alerts and backups. `holdfast migrate`
 //! prints this at its end, and `holdfast doctor` repeats it.
 
-use std::time::Duration;
-
 use holdfast_config::{Config, Timers, monitoring};
 use holdfast_proto::control::ClusterStatus;
 use holdfast_status::internal::Key;
 use holdfast_status::jobs;
 use holdfast_status::view::Cluster;
-use holdfast_system::{Limit, Program};
 
 use super::Node;
 use super::finding::{Finding, SITE};
-use crate::profile::Profile;
+use crate::timers::{self, is_virtual_machine};
 
 /// What a site lacks, and what to do about it, in whole sentences.
 pub struct Lack {
@@ -56,15 +53,10 @@ pub fn lacks(config: &Config, status: Option<&ClusterStatus>) -> Vec<Lack> {
 /// Advises another election timeout if that would suit this machine and its PBX better. A timeout that the operator has
 /// chosen between the usual ones is left alone.
 fn timers_advice(config: &Config, is_virtual: bool) -> Option<Lack> {
-    let restores_calls = config.units.iter().any(|unit| unit.restores_calls)
-        || Profile::of_units(&config.units).is_some_and(|profile| profile.restores_calls());
+    let restores_calls = timers::restores_calls(&config.units, None);
     let present = config.timers.election_timeout();
     let (what, advised) = if is_virtual && present <= Timers::default().election_timeout() {
-        let advised = if restores_calls {
-            Timers::FOR_RESTORED_CALLS
-        } else {
-            Timers::FOR_VIRTUAL_MACHINES
-        };
+        let advised = timers::suitable(is_virtual, restores_calls);
         ("A pause of one second makes this virtual machine fail over.", advised)
     } else if restores_calls && present == Timers::FOR_VIRTUAL_MACHINES {
         let what =
@@ -79,17 +71,10 @@ fn timers_advice(config: &Config, is_virtual: bool) -> Option<Lack> {
     })
 }
 
-/// Returns true on a virtual machine, and false in a container, whose host may be either.
-pub fn is_virtual_machine() -> bool {
-    let detects = |kind: &str| {
-        let mut program = Program::new("systemd-detect-virt", Limit::Total(Duration::from_secs(5)));
-        program.args(["--quiet", kind]).output().is_ok()
-    };
-    detects("--vm") && !detects("--container")
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_admin::install::{self, CONFIG, any_address, file};
-use holdfast_admin::internal::is_virtual_machine;
-use holdfast_config::edit;
+use holdfast_admin::timers;
 use holdfast_config::monitoring::WEB_PORT;
+use holdfast_config::{Config, edit};
 use holdfast_daemon::host::files::WEB_TOKEN;
 use holdfast_daemon::host::{leaving, network_files, survey};
 use holdfast_daemon::preflight::network::is_local;
@@ -56,7 +56,7 @@ pub(super) struct Options {
     /// Serve the status page and the metrics to the network, with HTTPS and the token in web.token
     #[arg(long)]
     web: bool,
-    /// Tolerate pauses of up to 7 s. A dead node is then replaced after 8 s instead of 1 s
+    /// Tolerate pauses of up to 7 s. A dead node is then replaced after 8 s instead of 1 s [default: timers that suit this machine and the PBX]
     #[arg(long)]
     virtual_machines: bool,
     /// A server's priority [default: 1]. The highest is preferred. A server with 0 replicates and votes, but needs no PBX
@@ -104,7 +104,7 @@ impl Options {
             log_mib: self.log_mib,
             profile: self.profile,
             public_address: self.public_address,
-            virtual_machines: self.tolerates_pauses()?,
+            virtual_machines: self.virtual_machines,
             priorities: self.priorities.clone(),
         };
         init.create_for(Clock::read(), |node| *node == own)?;
@@ -132,6 +132,7 @@ impl Options {
             &read(&own.name, CONFIG)?,
             if self.web { &web } else { &[] },
         )?;
+        let text = self.with_suitable_timers(&config, text)?;
         drop(draft);
         if let Some(vip) = &config.vip {
             ensure!(
@@ -159,28 +160,24 @@ impl Options {
         Ok((all, config.socket))
     }
 
-    /// Returns true if the cluster gets the timers for virtual machines. Only an interactive setup on a virtual machine
-    /// asks. For a script, `--virtual-machines` decides.
-    fn tolerates_pauses(&self) -> Result<bool> {
-        if self.virtual_machines || !is_virtual_machine() {
-            return Ok(self.virtual_machines);
+    /// Returns the configuration's `text` with the timers that suit this machine and the PBX, unless an option has
+    /// chosen them.
+    fn with_suitable_timers(&self, config: &Config, text: String) -> Result<String> {
+        if self.virtual_machines || !timers::is_virtual_machine() {
+            return Ok(text);
         }
-        if !self.nodes.is_empty() || !question::is_at_terminal() {
-            say(
-                "WARNING: this is a virtual machine. Without --virtual-machines, a pause of one second, as for a backup, causes \
-                 a failover. `holdfast config timers 8s` changes that later.",
-            )?;
-            return Ok(false);
-        }
-        say("This is a virtual machine, which a backup or a live migration pauses. How long may it be silent?")?;
-        say("  1. 8 seconds. A pause ends no calls, but a dead server is replaced later.")?;
-        say("  2. 1 second. A dead server is replaced at once, but so is one that pauses.")?;
-        let choice = question::ask_for("Choice [1]:", |answer| match answer {
-            "1" => Ok(true),
-            "2" => Ok(false),
-            _ => bail!("expected 1 or 2"),
-        })?;
-        Ok(choice.unwrap_or(true))
+        let profile = self.profile.map(Profile::load).transpose()?;
+        let timeout = timers::suitable(true, timers::restores_calls(&config.units, profile.as_ref()));
+        say(&format!(
+            "This is a virtual machine, which a backup may pause. A node is therefore replaced only after {} s of silence. \
+             `holdfast config timers` changes that.",
+            timeout.as_secs()
+        ))?;
+        Ok(edit::with_timers(
+            &config.file,
+            &text,
+            &config.timers.with_election_timeout(timeout),
+        )?)
     }
 
     /// Fails if phones use `own`, the node's address, and prints how to add a second address. The phones' address will

@@ -44,8 +44,10 @@ pub struct Migration<'a> {
     /// Returns the compared files of that request that the migration must not copy to the other servers.
     #[doc(hidden)]
     pub unconfirmed_files: &'a dyn Fn() -> Vec<PathBuf>,
-    /// This node's configuration with the classes that it lacks, if it lacks any.
+    /// This node's configuration with the classes that it lacks and with `new_timeout`, if that changes it.
     pub with_classes: Option<String>,
+    /// The election timeout that suits this PBX better than the present one.
+    pub new_timeout: Option<Duration>,
     /// The operator's shell commands that stop and start the PBX as it runs before the migration.
     pub stop: Option<&'a str>,
     pub start: Option<&'a str>,
@@ -121,6 +123,7 @@ impl Migration<'_> {
             names: config.cluster.nodes.iter().map(|node| node.name.as_str()).collect(),
             this: config.this,
             adds_classes: self.with_classes.is_some(),
+            new_timeout: self.new_timeout,
             moves_mount: matches!(data, Data::Mounted(_)),
             outdated: (0..3).filter(|&node| nodes[node].outdated.is_some()).collect(),
             starts_pbx: is_begun || job.old.was_running(),

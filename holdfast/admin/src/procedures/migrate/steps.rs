@@ -11,6 +11,8 @@
 //! 5. If the mount point moves, the peers are prepared first. With the units but without that mount point, a peer would
 //!    run the PBX on its local directory.
 
+use std::time::Duration;
+
 use crate::migrate::Stage;
 use crate::runner::{Action, Check, Effect, Mark, Procedure, Step};
 use holdfast_status::internal::Key;
@@ -29,6 +31,8 @@ pub(in crate::procedures) struct Plan<'a> {
     pub this: usize,
     /// The configuration lacks classes that the PBX's directories need.
     pub adds_classes: bool,
+    /// The election timeout that is applied together with the classes.
+    pub new_timeout: Option<Duration>,
     /// The PBX's one directory becomes the mount point, instead of getting a bind.
     pub moves_mount: bool,
     /// The nodes that need a restart before the import.
@@ -81,7 +85,8 @@ impl Plan<'_> {
         // The operator needs to see only the steps that take long, or that callers notice.
         for step in &mut steps {
             let is_import = step.actions.contains(&Action::Import);
-            step.is_minor = !is_import && !matches!(step.effect, Effect::Stops | Effect::Starts);
+            let changes_timers = self.new_timeout.is_some() && step.actions.contains(&Action::ApplyClasses);
+            step.is_minor = !is_import && !changes_timers && !matches!(step.effect, Effect::Stops | Effect::Starts);
         }
         Procedure::new("migrate", &[Check::NoOtherProcedure, Check::NoMaintenance], steps)
     }
@@ -93,27 +98,36 @@ impl Plan<'_> {
     /// Returns the steps before the import.
     ///
     /// A directory gets its class when it is created, so the classes must be in effect before the import. A daemon of
-    /// an older release needs a restart for that, so the outdated nodes are restarted first.
+    /// an older release needs a restart for that, so the outdated nodes are restarted first. New timers need a restart of
+    /// every node, which callers do not notice while the PBX runs outside the cluster.
     fn preparation(&self) -> Vec<Step> {
         let own = self.names[self.this].to_owned();
         let mut steps = vec![Step {
             guards: vec![Check::NodesReady],
             ..Step::new("Checking the nodes", [])
         }];
-        for node in self.peers().into_iter().chain([self.this]) {
+        let restart = |node: usize| {
             let name = self.names[node];
-            let actions = [Action::SwitchFrom(name.to_owned()), Action::Restart(node)];
-            steps.extend(self.outdated.contains(&node).then(|| Step {
+            Step {
                 guards: vec![Check::FilesAgree, Check::NodesUp(Vec::new())],
                 patience_s: RESTART_WITHIN_S,
                 ..Step::until(
                     format!("Restarting Holdfast on {name}"),
-                    actions,
+                    [Action::SwitchFrom(name.to_owned()), Action::Restart(node)],
                     Check::Restarted(node, None),
                 )
-            }));
-        }
-        if self.adds_classes {
+            }
+        };
+        let all = || self.peers().into_iter().chain([self.this]);
+        steps.extend(all().filter(|node| self.outdated.contains(node)).map(restart));
+        if let Some(timeout) = self.new_timeout {
+            let title = format!(
+                "Setting the timers to {} s, because this PBX restores its calls",
+                timeout.as_secs()
+            );
+            steps.push(Step::new(title, [Action::ApplyClasses]));
+            steps.extend(all().map(restart));
+        } else if self.adds_classes {
             steps.push(Step::new("Noting which directories hold what", [Action::ApplyClasses]));
         }
         steps.push(Step::new(

@@ -63,6 +63,7 @@ fn migration_with(name: &'static str, begun: Option<Stage>, starts_pbx: bool, mo
         names: NAMES.to_vec(),
         this: 0,
         adds_classes: true,
+        new_timeout: moves_mount.then_some(Duration::from_secs(3)),
         outdated: Vec::new(),
         starts_pbx,
         begun,

@@ -392,6 +392,7 @@ fn completing_the_migration_of_an_earlier_release_leaves_a_serving_pbx_alone() {
         names: NAMES.to_vec(),
         this: 0,
         adds_classes: false,
+        new_timeout: None,
         outdated: Vec::new(),
         starts_pbx: true,
         begun: Some(Stage::Start),
