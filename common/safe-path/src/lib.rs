@@ -14,7 +14,9 @@ mod resolve;
 mod rooted;
 #[cfg(test)]
 mod tests;
+mod walk;
 
 pub use node::Node;
 pub use resolve::resolve;
 pub use rooted::{Entries, RootedPath};
+pub use walk::{TooDeep, Walk, is_too_deep};

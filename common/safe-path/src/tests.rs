@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rustix::fs::{FileType, OFlags, RenameFlags};
 
-use crate::{RootedPath, resolve};
+use crate::{RootedPath, TooDeep, Walk, is_too_deep, resolve};
 
 #[test]
 fn no_call_passes_a_link_or_leaves_the_root() {
@@ -93,4 +93,40 @@ fn a_given_path_follows_only_links_that_no_other_user_controls() {
     }
     symlink("loop", real.join("loop")).unwrap();
     assert!(resolve(&real.join("loop")).is_err());
+}
+
+#[test]
+fn a_path_is_too_deep_by_its_levels_or_by_its_bytes() {
+    let is_deep = |path: String| is_too_deep(Path::new(&path));
+    assert!(!is_deep("d/".repeat(255) + "f") && is_deep("d/".repeat(256) + "f"));
+    assert!(!is_deep("d".repeat(3800)) && is_deep("d".repeat(3801)));
+    let long = format!("a\nb/{}", format!("{}/", "d".repeat(255)).repeat(3500));
+    let message = TooDeep::at(Path::new(&long)).to_string();
+    assert!(message.len() < 600 && message.contains("\"a\\nb/ddd"), "{message}");
+}
+
+#[test]
+fn a_walk_names_the_directory_of_a_path_that_the_kernel_would_refuse_and_goes_on() {
+    let top = tempfile::tempdir().unwrap();
+    let root = RootedPath::open_root(top.path()).unwrap();
+    let mut deepest = root.clone();
+    for _ in 0..20 {
+        let next = deepest.join("d".repeat(255));
+        next.create_directory().unwrap();
+        deepest = next.to_root().unwrap();
+    }
+    fs::write(top.path().join("file"), "").unwrap();
+    let mut walk = Walk::default();
+    walk.enter(&root).unwrap();
+    let mut files = 0;
+    let mut errors = Vec::new();
+    while let Some(entry) = walk.next() {
+        match entry {
+            Ok((path, kind)) if kind.is_dir() => walk.enter(&path).unwrap(),
+            Ok(_) => files += 1,
+            Err(error) => errors.push(error.to_string()),
+        }
+    }
+    assert_eq!((files, errors.len()), (1, 1));
+    assert!(errors[0].contains(top.path().to_str().unwrap()), "{errors:?}");
 }

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use holdfast_beneath::{Node, RootedPath};
+use holdfast_beneath::{Node, RootedPath, TooDeep, Walk, is_too_deep};
 
 use crate::error::{Error, Result};
 use crate::{Observer, escape};
@@ -49,39 +49,47 @@ pub fn set(directory: &Path, class: Option<&str>) -> Result<()> {
     change(&node, class).map_err(failed)
 }
 
-/// Gives everything below `top` this class, and returns the number of changed inodes. `own` has the inode numbers of
-/// the directories that keep a class of their own. They are left out, with all that is below them.
-pub fn apply_below(top: &Path, class: &str, own: &HashSet<u64>, observer: &dyn Observer) -> Result<u64> {
-    let mut directories = vec![RootedPath::open_root(top).map_err(|error| explain(top, error))?];
-    let mut changed: u64 = 0;
-    while let Some(directory) = directories.pop() {
-        let failed = |error| explain(&directory.path(), error);
-        let entries = match directory.entries() {
-            Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            entries => entries.map_err(failed)?,
+/// The result of `apply_below`.
+#[derive(Default)]
+pub struct Applied {
+    /// The number of changed inodes.
+    pub changed: u64,
+    /// The first directory whose deepest paths have kept their class.
+    pub too_deep: Option<TooDeep>,
+}
+
+/// Gives everything below the directory `top` this class. `own` has the inode numbers of the directories that keep a
+/// class of their own. They are left out, with all that is below them.
+pub fn apply_below(top: &RootedPath, class: &str, own: &HashSet<u64>, observer: &dyn Observer) -> Result<Applied> {
+    let failed = |error| explain(&top.path(), error);
+    let mut applied = Applied::default();
+    let mut walk = Walk::default();
+    walk.enter(top).map_err(failed)?;
+    while let Some(entry) = walk.next() {
+        let (path, _) = entry.map_err(failed)?;
+        if is_too_deep(path.relative()) {
+            applied.too_deep.get_or_insert_with(|| TooDeep::at(&path.path()));
+            continue;
+        }
+        let apply = |node: Node| match node.metadata()? {
+            found if found.is_dir() && own.contains(&found.ino()) => Ok(0),
+            found if found.is_dir() => change(&node, None).and_then(|()| walk.enter(&path)).map(|()| 1),
+            // A file keeps the class of the directory in which it was created, which may be another one, so its class
+            // is set explicitly.
+            _ => change(&node, Some(class)).map(|()| 1),
         };
-        for entry in entries {
-            let path = directory.join(entry.map_err(failed)?.0);
-            let apply = |node: Node| match node.metadata()? {
-                found if found.is_dir() && own.contains(&found.ino()) => Ok(0),
-                found if found.is_dir() => {
-                    change(&node, None)?;
-                    directories.push(path.clone());
-                    Ok(1)
-                }
-                // A file keeps the class of the directory in which it was created, which may be another one, so its
-                // class is set explicitly.
-                _ => change(&node, Some(class)).map(|()| 1),
-            };
-            match path.node().and_then(apply) {
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                count => changed += count.map_err(|error| explain(&path.path(), error))?,
-            }
-            if changed.is_multiple_of(1000) {
-                observer.progress(0, 0, format!("{changed} done, in {}", escape::path(directory.path())));
-            }
+        match path.node().and_then(apply) {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            count => applied.changed += count.map_err(|error| explain(&path.path(), error))?,
+        }
+        if applied.changed.is_multiple_of(1000) {
+            observer.progress(
+                0,
+                0,
+                format!("{} done, at {}", applied.changed, escape::path(path.path())),
+            );
         }
     }
     observer.clear_progress();
-    Ok(changed)
+    Ok(applied)
 }

@@ -28,8 +28,11 @@ pub struct Leave {
     /// The shell command that starts the units that are neither systemd services nor Compose projects
     #[arg(long, value_name = "COMMAND")]
     start: Option<String>,
+    /// Leave even if paths that are too deep cannot be copied; they stay only in the stores
+    #[arg(long)]
+    accept: bool,
     /// Take out this standby, which was down when the cluster ended
-    #[arg(long, conflicts_with_all = ["to", "start", "dry_run"])]
+    #[arg(long, conflicts_with_all = ["to", "start", "accept", "dry_run"])]
     standby: bool,
     /// Only check whether leaving can begin, and show its steps
     #[arg(long)]
@@ -58,7 +61,7 @@ impl Leave {
         if let Some(vip) = &config.vip {
             ensure_session_survives(vip.address)?;
         }
-        if leave::run(&context, self.to.as_deref(), self.start.as_deref())? == Ended::Done {
+        if leave::run(&context, self.to.as_deref(), self.start.as_deref(), self.accept)? == Ended::Done {
             say(
                 "This server now has the PBX and its data, without Holdfast. Make a test call, and set up backups for it.",
             )?;

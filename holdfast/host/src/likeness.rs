@@ -39,7 +39,8 @@ pub fn owners(directories: &[PathBuf]) -> Result<Vec<Account>> {
                     .into_iter()
                     .filter(|(id, _)| *id != 0 && (is_top || *id < FIRST_PERSON)),
             );
-            if meta.is_dir() {
+            // This is only a sample, so it need not report what is too deep.
+            if meta.is_dir() && !holdfast_beneath::is_too_deep(&path) {
                 for entry in fs::read_dir(&path)?.take(left.min(PER_DIRECTORY)) {
                     pending.push_back(entry?.path());
                     left -= 1;

@@ -2,11 +2,15 @@
 
 use crate::escape::escape;
 use bytes::Bytes;
+use holdfast_beneath::is_too_deep;
 use holdfast_storage::RealStore;
 use holdfast_storage::plan::op::Refusal;
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
 
 /// The number of directory entries to read at a time when searching for a name.
 const PAGE: usize = 1024;
@@ -14,19 +18,34 @@ const PAGE: usize = 1024;
 const DEEPEST: usize = 100_000;
 
 /// Returns the path of an inode, relative to the root. A file is looked up only in the directory in which it got its
-/// first name or into which it was last renamed.
-pub fn path(store: &RealStore, mut ino: Ino) -> Result<String, ReadError> {
-    let mut names = Vec::new();
-    while ino != Ino::ROOT {
-        if names.len() == DEEPEST {
+/// first name or into which it was last renamed. A path that is too deep ends with `/...` at that depth.
+pub fn path(store: &RealStore, ino: Ino) -> Result<String, ReadError> {
+    path_while(store, ino, &|_| true)
+}
+
+/// Like `path`. `may_go_on` gets the number of entries in each page that is read, and the search fails once it returns
+/// false.
+pub fn path_while(store: &RealStore, ino: Ino, may_go_on: &dyn Fn(usize) -> bool) -> Result<String, ReadError> {
+    let mut chain = Vec::new();
+    let mut at = ino;
+    while at != Ino::ROOT {
+        if chain.len() == DEEPEST {
             return Err(Refusal::NotFound.into());
         }
-        let parent = store.inode(ino)?.parent;
-        names.push(escape(name(store, parent, ino)?));
-        ino = parent;
+        chain.push(at);
+        at = store.inode(at)?.parent;
     }
-    names.reverse();
-    Ok(names.join("/"))
+    // The names are found from the top, because that end of a path tells the operator where to look.
+    let mut path = PathBuf::new();
+    for child in chain.into_iter().rev() {
+        path.push(OsStr::from_bytes(&name(store, at, child, may_go_on)?));
+        if is_too_deep(&path) {
+            path.set_file_name("...");
+            break;
+        }
+        at = child;
+    }
+    Ok(escape(path.as_os_str().as_bytes()))
 }
 
 /// Returns the paths of the inodes that are files and have a name, and the number of such files whose path was not
@@ -64,10 +83,13 @@ pub fn of_files(store: &RealStore, files: &[Ino], most: usize) -> (Vec<String>, 
     (found, unfound)
 }
 
-fn name(store: &RealStore, directory: Ino, of: Ino) -> Result<Bytes, ReadError> {
+fn name(store: &RealStore, directory: Ino, of: Ino, may_go_on: &dyn Fn(usize) -> bool) -> Result<Bytes, ReadError> {
     let mut after = 0;
     loop {
         let page = store.readdir(directory, after, PAGE)?;
+        if !may_go_on(page.len()) {
+            return Err(Refusal::NotFound.into());
+        }
         if let Some((_, child)) = page.iter().find(|(_, child)| child.ino == of) {
             return Ok(child.name.clone());
         }

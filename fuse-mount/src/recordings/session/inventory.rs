@@ -1,9 +1,13 @@
 //! Finds and describes the recordings, archived copies and kept versions at or below some paths.
 
 use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 
 use anyhow::Result;
 use bytes::Bytes;
+use holdfast_beneath::{TooDeep, is_too_deep};
 use holdfast_proto::recordings::{Item, State};
 use holdfast_recordings::active::Active as _;
 use holdfast_recordings::archive::holds;
@@ -40,6 +44,8 @@ pub struct Walk<'a> {
     /// The file at the selected path, if that path is a recording and not a directory.
     single: Option<File>,
     levels: Vec<Level>,
+    /// The first directory below which something was left out.
+    too_deep: Option<TooDeep>,
 }
 
 struct Level {
@@ -62,6 +68,8 @@ impl Walk<'_> {
         Ok(())
     }
 
+    /// Returns the next recording. If the walk has left something out, it fails with a [`TooDeep`] after the last one, so
+    /// that no caller takes the result for complete.
     pub fn next_file(&mut self) -> Result<Option<File>> {
         while let Some(level) = self.levels.last_mut() {
             if level.page.len() == 0 {
@@ -83,7 +91,12 @@ impl Walk<'_> {
                 level.directory,
                 Bytes::from([&level.path[..], slash, &name[..]].concat()),
             );
-            if kind == libc::S_IFDIR {
+            let relative = Path::new(OsStr::from_bytes(&path));
+            if is_too_deep(relative) {
+                if kind == libc::S_IFDIR || level.holds_recordings {
+                    self.too_deep.get_or_insert_with(|| TooDeep::at(relative));
+                }
+            } else if kind == libc::S_IFDIR {
                 self.enter(ino, path)?;
             } else if level.holds_recordings
                 && let Some(inode) = self.session.inode(ino)?.filter(Inode::is_file)
@@ -93,7 +106,18 @@ impl Walk<'_> {
                 return Ok(Some(File { ino, inode, place }));
             }
         }
-        Ok(self.single.take())
+        match self.too_deep.take() {
+            Some(too_deep) => Err(too_deep.into()),
+            None => Ok(self.single.take()),
+        }
+    }
+
+    /// Like `next_file`, for a caller that goes on without what is too deep. That is then stored in `left_out`.
+    pub fn next_reachable(&mut self, left_out: &mut Option<TooDeep>) -> Result<Option<File>> {
+        self.next_file().or_else(|error| {
+            *left_out = Some(error.downcast()?);
+            Ok(None)
+        })
     }
 }
 
@@ -120,6 +144,7 @@ impl Session {
             session: self,
             single: None,
             levels: Vec::new(),
+            too_deep: None,
         };
         match self.find(path)? {
             Some(found) if found.inode.is_dir() => walk.enter(found.ino, path.clone())?,

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use holdfast_beneath::RootedPath;
+use holdfast_beneath::{RootedPath, is_too_deep};
 use holdfast_config::Config;
 use holdfast_config::recordings::Archive;
 use holdfast_proto::recordings::retention_client::RetentionClient;
@@ -29,7 +29,6 @@ use super::site::{self, Site};
 use super::{Backup, Failed, Repository, checksums};
 use crate::client::{Daemon, block_on};
 use crate::nodes::Nodes;
-use crate::restore::is_too_long;
 use crate::{escape, words};
 
 /// The name of the list with the path digest and the birth time of each file. It is in the backup's site directory,
@@ -44,7 +43,7 @@ const RECORDS_WITH_ARCHIVE_MAX: usize = 100_000;
 /// Calls `each` with the path digest and the path of every regular file that a backup of this tree has.
 fn for_each_file(top: &RootedPath, mut each: impl FnMut(u128, &RootedPath) -> Result<()>) -> Result<()> {
     walk(top, |path, kind| {
-        let is_saved = !is_too_long(path.relative());
+        let is_saved = !is_too_deep(path.relative());
         if kind.is_file() && is_saved {
             each(digest(path.relative().as_os_str().as_bytes()), path)?;
         }

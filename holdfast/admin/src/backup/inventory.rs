@@ -9,13 +9,12 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use holdfast_beneath::RootedPath;
+use holdfast_beneath::{RootedPath, Walk, is_too_deep};
 use holdfast_host::SET_ASIDE;
 
 use super::repository::literal;
 use crate::escape;
 use crate::import::attributes;
-use crate::restore::is_too_long;
 
 /// The longest target of a symbolic link that the kernel accepts. A shorter one can exceed this in a backup, because
 /// restic 0.14 saves three bytes for each byte that is not UTF-8.
@@ -30,14 +29,12 @@ const ATTRIBUTE_OVERHEAD: usize = 24;
 
 /// Calls `each` for everything below `top`, and enters the directories for which it returns true.
 pub(super) fn walk(top: &RootedPath, mut each: impl FnMut(&RootedPath, FileType) -> Result<bool>) -> Result<()> {
-    let mut pending = vec![top.clone()];
-    while let Some(directory) = pending.pop() {
-        for entry in directory.entries()? {
-            let (name, kind) = entry?;
-            let path = directory.join(name);
-            if each(&path, kind)? && kind.is_dir() {
-                pending.push(path);
-            }
+    let mut walk = Walk::default();
+    walk.enter(top)?;
+    while let Some(entry) = walk.next() {
+        let (path, kind) = entry?;
+        if each(&path, kind)? && kind.is_dir() {
+            walk.enter(&path)?;
         }
     }
     Ok(())
@@ -133,10 +130,10 @@ impl Inventory {
         // the entries are then counted again.
         let mut left_out = None;
         let mut entries = count(&mut |path| {
-            if is_too_long(path) {
+            if is_too_deep(path) {
                 left_out = Some(LeftOut::add(left_out.take(), path));
             }
-            is_too_long(path)
+            is_too_deep(path)
         })?;
         if let Some(left_out) = &left_out {
             entries = count(&mut |path| left_out.covers(path))?;

@@ -12,7 +12,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::Context;
-use holdfast_beneath::{Node, RootedPath};
+use holdfast_beneath::{Node, RootedPath, TooDeep, is_too_deep};
 use holdfast_storage::RealStore;
 use holdfast_storage::error::chain;
 use holdfast_storage::meta::record::{Child, Inode, Xattrs};
@@ -99,6 +99,7 @@ impl<'a> Tree<'a> {
     /// attributes come last, because each new entry would change the directory's times.
     fn write_directory(&mut self, ino: Ino, inode: Option<&Inode>, path: &RootedPath) -> anyhow::Result<()> {
         let mut after = 0;
+        let mut has_left_out = false;
         loop {
             let page = match self.store.readdir(ino, after, PAGE) {
                 Ok(page) => page,
@@ -110,8 +111,16 @@ impl<'a> Tree<'a> {
             let Some((last, _)) = page.last() else { break };
             after = *last;
             for (_, child) in &page {
-                self.write_entry(child, &path.join(OsStr::from_bytes(&child.name)))?;
+                let inside = path.join(OsStr::from_bytes(&child.name));
+                if is_too_deep(inside.relative()) {
+                    has_left_out = true;
+                } else {
+                    self.write_entry(child, &inside)?;
+                }
             }
+        }
+        if has_left_out {
+            self.problem(path, &TooDeep::reason());
         }
         self.done.directories += 1;
         if let Some(inode) = inode {

@@ -24,7 +24,7 @@ use rustix::fs::OFlags;
 
 #[doc(hidden)]
 pub use crate::compat::mirror;
-pub(crate) use pass::{Exclusions, measure};
+pub(crate) use pass::{DeepPaths, Exclusions, measure};
 
 use crate::error::{Error, Result};
 use crate::{Observer, escape};

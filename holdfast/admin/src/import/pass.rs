@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use crossbeam_channel::{Receiver, Sender, after, bounded};
-use holdfast_beneath::RootedPath;
+use holdfast_beneath::{RootedPath, TooDeep, Walk, is_too_deep};
 
 use super::inode::INCOMPLETE;
 use super::progress::Progress;
@@ -67,6 +67,19 @@ pub(crate) struct Exclusions<'a> {
     pub(crate) attributes: HashSet<PathBuf>,
     /// This is called instead of deleting a file.
     pub(crate) removal: Option<Removal<'a>>,
+    pub(crate) too_deep: DeepPaths,
+}
+
+/// What a pass does with the paths of the source that are too deep. An earlier copy of one that is left out stays.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) enum DeepPaths {
+    /// They are left out, and each of their directories is a problem.
+    #[default]
+    Refused,
+    /// The operator has agreed to go on without them.
+    Skipped,
+    /// They are copied. This is for the download of a backup, whose paths the kernel has limited already.
+    Copied,
 }
 
 /// An inode that is not a directory, for a worker to import. `meta` is from when its directory was read.
@@ -102,7 +115,7 @@ pub(super) fn run(plan: &Plan<'_>, observer: &dyn Observer) -> anyhow::Result<(R
     let top = plan.source.metadata();
     let top = top.with_context(|| format!("opening {}", escape::path(plan.source.path())))?;
     let began_ms = start_time_ms();
-    let (bytes, inodes) = measure(&plan.source.path(), observer)?;
+    let Size { bytes, inodes, .. } = measure(plan.source, observer);
     check_room(plan, bytes)?;
     let pass = Pass::new(plan, Progress::new(bytes, inodes, observer));
 
@@ -156,31 +169,44 @@ fn advice(error: &io::Error) -> &'static str {
     }
 }
 
-/// Returns the bytes that the source takes on its disk, and the number of its inodes.
-pub(crate) fn measure(source: &Path, observer: &dyn Observer) -> anyhow::Result<(u64, u64)> {
-    let mut bytes = 0;
-    let mut inodes = 0;
+/// The size of a source, without the paths that are too deep.
+#[derive(Default)]
+pub(crate) struct Size {
+    /// The space that it takes on its disk.
+    pub(crate) bytes: u64,
+    pub(crate) inodes: u64,
+    pub(crate) too_deep: Option<TooDeep>,
+}
+
+/// Measures a directory that has been opened as a root. Errors are ignored, because the pass itself reports what cannot
+/// be read.
+pub(crate) fn measure(source: &RootedPath, observer: &dyn Observer) -> Size {
+    let mut size = Size::default();
     let mut linked = HashSet::new();
-    let mut directories = vec![source.to_owned()];
-    while let Some(directory) = directories.pop() {
-        // The pass itself reports what cannot be read.
-        let Ok(entries) = fs::read_dir(&directory) else {
+    let mut walk = Walk::default();
+    walk.enter(source).ok();
+    while let Some(entry) = walk.next() {
+        let Ok((path, _)) = entry else { continue };
+        if is_too_deep(path.relative()) {
+            size.too_deep.get_or_insert_with(|| TooDeep::at(&path.path()));
             continue;
-        };
-        for entry in entries.flatten() {
-            let Ok(meta) = entry.metadata() else { continue };
-            inodes += 1;
-            if meta.is_dir() {
-                directories.push(entry.path());
-            } else if meta.is_file() && (meta.nlink() == 1 || linked.insert((meta.dev(), meta.ino()))) {
-                bytes += meta.len().min(meta.blocks() * 512);
-            }
-            if inodes % 4096 == 0 {
-                observer.progress(0, 0, format!("scanning: {inodes} inodes, {}", amount(bytes)));
-            }
+        }
+        let Ok(meta) = path.metadata() else { continue };
+        size.inodes += 1;
+        if meta.is_dir() {
+            walk.enter(&path).ok();
+        } else if meta.is_file() && (meta.nlink() == 1 || linked.insert((meta.dev(), meta.ino()))) {
+            size.bytes += meta.len().min(meta.blocks() * 512);
+        }
+        if size.inodes.is_multiple_of(4096) {
+            observer.progress(
+                0,
+                0,
+                format!("scanning: {} inodes, {}", size.inodes, amount(size.bytes)),
+            );
         }
     }
-    Ok((bytes, inodes))
+    size
 }
 
 /// Fails if an empty target has no room for the source. A target with files is not checked, because the pass replaces
@@ -262,6 +288,9 @@ impl Pass<'_> {
         for entry in path.entries()? {
             let inside = path.join(entry?.0);
             if let Some(meta) = inside.find()? {
+                if is_too_deep(inside.relative()) {
+                    return Err(io::Error::other(TooDeep::at(&inside.path())));
+                }
                 if meta.dev() != there.dev() {
                     return Err(mount_point_error(&inside));
                 }
@@ -277,6 +306,10 @@ impl Pass<'_> {
             return Ok(());
         }
         attributes::restrict(to, source)
+    }
+
+    fn leaves_out(&self, path: &RootedPath) -> bool {
+        self.plan.exclusions.too_deep != DeepPaths::Copied && is_too_deep(path.relative())
     }
 
     fn has_ended(&self) -> bool {
@@ -398,8 +431,8 @@ impl Pass<'_> {
         Ok(ensure_not_volume(to)?)
     }
 
-    /// Lists a directory of the source. An entry's metadata is `None` if it cannot be read. Returns `None` if another
-    /// directory has taken the name since `listed` was read.
+    /// Lists a directory of the source. An entry's metadata is `None` if it cannot be read or is too deep. Returns `None`
+    /// if another directory has taken the name since `listed` was read.
     fn entries(
         &self,
         directory: &RootedPath,
@@ -411,6 +444,7 @@ impl Pass<'_> {
             return Ok(None);
         }
         let mut found = HashMap::new();
+        let mut has_left_out = false;
         for entry in inside.entries()? {
             let (name, _) = entry?;
             if directory.parent().is_none() && name == LOST_FOUND {
@@ -418,6 +452,11 @@ impl Pass<'_> {
                     &directory.join(name),
                     "skipped, because it belongs to the old file system",
                 );
+                continue;
+            }
+            if self.leaves_out(&directory.join(&name)) {
+                has_left_out = true;
+                found.insert(name, None);
                 continue;
             }
             match inside.join(&name).metadata() {
@@ -431,12 +470,14 @@ impl Pass<'_> {
                 }
             }
         }
+        if has_left_out && self.plan.exclusions.too_deep == DeepPaths::Refused {
+            self.report.problem(directory, &TooDeep::reason());
+        }
         Ok(Some(found))
     }
 
     /// Reports everything in the source that has changed since the pass began, because its copy may be outdated.
     fn report_changes_since(&self, began_ms: i64) -> anyhow::Result<()> {
-        let mut directories = vec![self.plan.source.clone()];
         let check_change_time = |path: &RootedPath| {
             let Ok(meta) = path.metadata() else { return };
             let seconds_ms = meta.ctime().saturating_mul(1000);
@@ -452,15 +493,17 @@ impl Pass<'_> {
             }
         };
         check_change_time(self.plan.source);
-        while let Some(directory) = directories.pop() {
-            // The walk has already reported a directory that cannot be read.
-            for entry in directory.entries().into_iter().flatten() {
-                let (name, kind) = entry.with_context(|| format!("reading {}", escape::path(directory.path())))?;
-                let path = directory.join(name);
-                check_change_time(&path);
-                if kind.is_dir() {
-                    directories.push(path);
-                }
+        // The pass has already reported the directories that cannot be read, and the paths that are too deep.
+        let mut walk = Walk::default();
+        walk.enter(self.plan.source).ok();
+        while let Some(entry) = walk.next() {
+            let (path, kind) = entry.with_context(|| format!("reading {}", escape::path(self.plan.source.path())))?;
+            if self.leaves_out(&path) {
+                continue;
+            }
+            check_change_time(&path);
+            if kind.is_dir() {
+                walk.enter(&path).ok();
             }
         }
         Ok(())
@@ -568,6 +611,55 @@ mod tests {
             let after = Pass::new(&plan, Progress::new(0, 0, &crate::observer::Silent));
             after.report_changes_since(began_ms).unwrap();
             assert!(!after.report.is_whole(false), "round {round}");
+        }
+    }
+
+    #[test]
+    fn a_path_that_is_too_deep_is_named_and_the_rest_is_copied() {
+        for (name, levels) in [("d".repeat(255), 20), ("d".to_owned(), 300)] {
+            let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            let [source, into] = directories
+                .each_ref()
+                .map(|top| RootedPath::open_root(top.path()).unwrap());
+            fs::write(source.join("file").path(), "content").unwrap();
+            let mut deepest = source.clone();
+            for _ in 0..levels {
+                deepest.join(&name).create_directory().unwrap();
+                deepest = deepest.join(&name).to_root().unwrap();
+            }
+            let pass = |too_deep| {
+                let exclusions = Exclusions {
+                    too_deep,
+                    ..Exclusions::default()
+                };
+                let plan = Plan {
+                    source: &source,
+                    into: &into,
+                    last: true,
+                    thorough: false,
+                    accept: false,
+                    exclusions: &exclusions,
+                    others: &[],
+                };
+                let (report, outcome) = run(&plan, &crate::observer::Silent).unwrap();
+                outcome.unwrap();
+                report
+            };
+            let report = pass(DeepPaths::Refused);
+            let findings = report.findings(None);
+            assert!(!report.is_whole(false) && report.is_whole(true), "{findings}");
+            assert!(
+                findings.contains(&format!("/{name}: has paths of over 256 levels")),
+                "{findings}"
+            );
+            assert_eq!(fs::read(into.join("file").path()).unwrap(), b"content");
+            assert!(pass(DeepPaths::Skipped).is_whole(false));
+            if levels == 300 {
+                // A pass that stops does not take what an earlier one has copied for deleted.
+                assert!(pass(DeepPaths::Copied).is_whole(false));
+                pass(DeepPaths::Refused);
+                assert!(into.join("d/".repeat(levels)).metadata().unwrap().is_dir());
+            }
         }
     }
 }

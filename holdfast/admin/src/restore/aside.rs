@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use holdfast_beneath::RootedPath;
+use holdfast_beneath::{RootedPath, Walk};
 use holdfast_host::SET_ASIDE;
 use rustix::fs::RenameFlags;
 
@@ -86,8 +86,18 @@ pub fn measure(path: &RootedPath) -> io::Result<(u64, u64)> {
     if !found.is_dir() {
         return Ok((1, found.len()));
     }
-    path.entries()?.try_fold((0, 0), |(files, bytes), entry| {
-        let (files_inside, bytes_inside) = measure(&path.join(entry?.0))?;
-        Ok((files + files_inside, bytes + bytes_inside))
-    })
+    let mut files = 0;
+    let mut bytes = 0;
+    let mut walk = Walk::default();
+    walk.enter(path)?;
+    while let Some(entry) = walk.next() {
+        let (path, kind) = entry?;
+        if kind.is_dir() {
+            walk.enter(&path)?;
+        } else {
+            files += 1;
+            bytes += path.metadata()?.len();
+        }
+    }
+    Ok((files, bytes))
 }

@@ -13,13 +13,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use holdfast_beneath::RootedPath;
+use holdfast_beneath::{RootedPath, TooDeep, is_too_deep};
 use holdfast_host::SET_ASIDE;
 use holdfast_proto::control::Classes;
 use rustix::fs::{OFlags, RenameFlags};
 
-use super::{Action, DATABASE_MARKERS, Extent, Plan, Selection, aside, is_too_long};
-use crate::import::{self, Exclusions};
+use super::{Action, DATABASE_MARKERS, Extent, Plan, Selection, aside};
+use crate::import::{self, DeepPaths, Exclusions};
 use crate::{Observer, escape};
 
 /// A recorder rewrites the sizes in this part of a WAV file when the call ends.
@@ -150,12 +150,15 @@ impl Comparison<'_> {
         plan: &mut Plan,
     ) -> Result<bool> {
         let selection = &self.rules.selection;
-        if selection.extent(path) == Extent::Nothing
-            || path == Path::new(SET_ASIDE)
-            || (saved.is_none() && is_too_long(path))
-        {
+        if selection.extent(path) == Extent::Nothing || path == Path::new(SET_ASIDE) {
             plan.untouched.insert(path.to_owned());
             return Ok(live.is_some());
+        }
+        // The backup of an earlier release may have deeper paths, and those are restored.
+        if saved.is_none() && is_too_deep(path) {
+            plan.too_deep.get_or_insert_with(|| TooDeep::at(path));
+            plan.untouched.insert(path.to_owned());
+            return Ok(true);
         }
         if !selection.is_included(path) && live.is_some_and(Metadata::is_dir) {
             plan.ancestors_of_selection.insert(path.to_owned());
@@ -313,6 +316,7 @@ impl Comparison<'_> {
         let exclusions = Exclusions {
             paths,
             attributes: plan.ancestors_of_selection.clone(),
+            too_deep: DeepPaths::Copied,
             removal: Some(&|file| aside::move_file(self.mount, restore, file)),
         };
         import::copy_tree(self.backup, self.mount, &exclusions, observer)

@@ -24,11 +24,5 @@ pub use plan::{Action, Plan};
 pub(crate) use selection::Extent;
 pub use selection::Selection;
 
-/// Returns true if a path, relative to the mount, is so long that a backup leaves it out and a restore leaves it alone.
-/// restic opens files by their whole paths, which the kernel limits to 4,095 bytes.
-pub(crate) fn is_too_long(path: &std::path::Path) -> bool {
-    path.as_os_str().len() > 3800 || path.iter().count() > 256
-}
-
 /// A directory that has one of these files is a database, whatever its class: PostgreSQL, InnoDB and Aria.
 pub(crate) const DATABASE_MARKERS: [&str; 3] = ["PG_VERSION", "ibdata1", "aria_log_control"];

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 
+use holdfast_beneath::TooDeep;
 use holdfast_proto::control::Classes;
 
 use crate::{escape, words};
@@ -48,6 +49,8 @@ pub struct Plan {
     /// true if they stay in that directory instead of being set aside.
     pub(super) newer: BTreeMap<(PathBuf, bool), u64>,
     pub(super) bytes_written: u64,
+    /// The first directory of the mount whose deepest paths were not compared, and therefore stay as they are.
+    pub(super) too_deep: Option<TooDeep>,
 }
 
 /// Appends at most `most` lines, and then one that counts the others.
@@ -116,6 +119,9 @@ impl Plan {
                 format!("{count:>8}  ./{} ({fate})", escape::path(directory))
             });
             push_some(&mut lines, rows, limit(DIRECTORIES_SHOWN));
+        }
+        if let Some(too_deep) = &self.too_deep {
+            lines.push(format!("Some files stay as they are: {too_deep}."));
         }
         lines.push(format!("{} will be written.", words::bytes(self.bytes_written)));
         lines.join("\n")

@@ -116,11 +116,20 @@ fn report_and_apply_below(directory: &Path, all: bool, target: &Target) -> Resul
     let class = read::class(&resolved)?;
     let text = if all {
         let own = list(target)?.given.iter().map(|given| given.inode).collect();
-        let changed = holdfast_admin::classes::apply_below(directory, &class, &own, &output::Terminal)?;
+        let top = holdfast_beneath::RootedPath::open_root(directory)
+            .map_err(|error| holdfast_admin::classes::explain(directory, error))?;
+        let applied = holdfast_admin::classes::apply_below(&top, &class, &own, &output::Terminal)?;
+        if let Some(too_deep) = applied.too_deep {
+            return Err(Error::File {
+                what: "everything else has its new class in",
+                path: directory.to_owned(),
+                source: std::io::Error::other(too_deep),
+            });
+        }
         format!(
             "{}: class {class}, also applied to {} below it.\n",
             escape::path(directory),
-            crate::words::count(changed, "inode")
+            crate::words::count(applied.changed, "inode")
         )
     } else {
         format!(

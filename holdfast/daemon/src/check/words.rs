@@ -85,10 +85,6 @@ pub(super) fn describe_outcome(local: &LocalNode, outcome: &Outcome) -> String {
 /// The maximum number of directory entries that one check reads to find paths. After that, differences are reported by
 /// inode number.
 const READ_MAX: u64 = 10_000_000;
-/// The most parent directories that are followed for one path.
-const DEPTH_MAX: usize = 256;
-/// The number of directory entries that are read at once.
-const PAGE: usize = 1024;
 
 /// Finds the paths of inodes for one check.
 #[derive(Default)]
@@ -98,30 +94,10 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    /// Returns a path to the inode, found through its parent directories. A deeper path is cut to its last `DEPTH_MAX`
-    /// components.
+    /// Returns a path to the inode, found through its parent directories.
     pub(super) fn find(&self, local: &LocalNode, ino: Ino) -> Option<String> {
-        let store = local.handle.store();
-        let mut parts = Vec::new();
-        let mut at = ino;
-        while at != Ino::ROOT && parts.len() < DEPTH_MAX {
-            let parent = store.inode(at).ok()?.parent;
-            // An inode knows its parent but not its name, so search the parent's listing, one page at a time.
-            let mut after = 0;
-            let name = loop {
-                let entries = store.readdir(parent, after, PAGE).ok()?;
-                after = entries.last()?.0;
-                if self.read.fetch_add(entries.len() as u64, Ordering::Relaxed) > READ_MAX {
-                    return None;
-                }
-                if let Some((_, child)) = entries.into_iter().find(|(_, child)| child.ino == at) {
-                    break escape::escape(&child.name);
-                }
-            };
-            parts.push(name);
-            at = parent;
-        }
-        parts.reverse();
-        Some(format!("/{}", parts.join("/")))
+        let may_go_on = |entries| self.read.fetch_add(entries as u64, Ordering::Relaxed) <= READ_MAX;
+        let path = crate::paths::path_while(local.handle.store(), ino, &may_go_on).ok()?;
+        Some(format!("/{path}"))
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
+use holdfast_beneath::TooDeep;
 use holdfast_fuse_mount::recordings::session::Session;
 use holdfast_proto::control::ArchiveCensus;
 use holdfast_recordings::active::{Active as _, lock};
@@ -20,12 +21,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Repeats the count until the future is dropped. This blocks, so it needs its own thread.
 pub(super) async fn run(session: &Session) {
+    let mut reported = None;
     loop {
         let (began, settings) = (session.boottime(), session.settings().archive);
         let mut factor = PAUSE_FACTOR_WHILE_EMPTY;
         // An error is ignored here, because `run_upkeep` reports a store that cannot be read. A count is discarded if
         // the archive's settings have changed meanwhile.
-        if let Ok(census) = count(session)
+        if let Ok(census) = count(session, &mut reported)
             && session.settings().archive == settings
         {
             if census.covered_files > 0 && census.archived_files > 0 {
@@ -37,15 +39,21 @@ pub(super) async fn run(session: &Session) {
     }
 }
 
-/// Counts the local recordings, and the intact copies in the configured archive.
-fn count(session: &Session) -> Result<ArchiveCensus> {
+/// Counts the local recordings, and the intact copies in the configured archive. `reported` is the directory that
+/// was last logged as too deep.
+fn count(session: &Session, reported: &mut Option<TooDeep>) -> Result<ArchiveCensus> {
     let mut census = ArchiveCensus {
         counted_unix_ms: session.unix_ms(),
         ..ArchiveCensus::default()
     };
     let mut walk = session.walk(&Bytes::new())?;
-    while walk.next_file()?.is_some() {
+    let mut left_out = None;
+    while walk.next_reachable(&mut left_out)?.is_some() {
         census.covered_files += 1;
+    }
+    if let Some(too_deep) = left_out.filter(|too_deep| reported.as_ref() != Some(too_deep)) {
+        tracing::warn!("the count of the recordings is incomplete: {too_deep}");
+        *reported = Some(too_deep);
     }
     let archive = session.configured_archive()?;
     for listed in catalog::within(session, b"") {

@@ -80,7 +80,8 @@ fn describe_coverage(session: &Session, settings: &Settings) -> Result<Vec<Strin
     let (mut walk, until) = (session.walk(&Bytes::new())?, boottime() + CHECK_TIMEOUT);
     let retention = Retention::new(settings);
     let (mut files, mut removed, mut due, mut protected_files, mut at_least) = (0, 0, 0, 0, "");
-    while let Some(found) = walk.next_file()? {
+    let mut left_out = None;
+    while let Some(found) = walk.next_reachable(&mut left_out)? {
         files += 1;
         if let Some(retention) = &retention {
             let is_recording = true;
@@ -103,6 +104,7 @@ fn describe_coverage(session: &Session, settings: &Settings) -> Result<Vec<Strin
             .to_owned(),
         _ => format!("The archive covers {at_least}{}.", words::count(files, "file")),
     }];
+    notes.extend(left_out.map(|too_deep| format!("That count is incomplete: {too_deep}.")));
     if retention.is_some() {
         let mut note = format!(
             "archive.delete_after_s removes {at_least}{} from the cluster: {due} at once, and the rest once archived \

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
+use holdfast_beneath::TooDeep;
 use holdfast_fuse_mount::recordings::session::{Births, Outcome, Session, describe_copy, version_id};
 use holdfast_proto::recordings::recordings_server::Recordings;
 use holdfast_proto::recordings::{
@@ -56,6 +57,17 @@ impl Output {
     async fn send(&mut self, item: Item) -> Result<()> {
         self.count += 1;
         send(&self.sender, item).await
+    }
+
+    /// Sends a failure for the directory below which a walk has left something out, if there is one.
+    async fn send_left_out(&mut self, left_out: Option<TooDeep>) -> Result<()> {
+        let Some(too_deep) = left_out else { return Ok(()) };
+        let item = Item {
+            path: Bytes::copy_from_slice(too_deep.directory().as_os_str().as_encoded_bytes()),
+            failure: format!("it {}", TooDeep::reason()),
+            ..Item::default()
+        };
+        self.send(item).await
     }
 
     /// Sends a failure if no item was sent for this path, unless the path is a directory. Returns the failure, or an
@@ -247,7 +259,8 @@ async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut 
     let mut archive = None;
     let mut births = Births::new();
     let mut walk = session.walk(path)?;
-    while let Some(file) = walk.next_file()? {
+    let mut left_out = None;
+    while let Some(file) = walk.next_reachable(&mut left_out)? {
         let mut item = session.describe(&file, request.verify)?;
         let is_recording = true;
         if request.verify_archive
@@ -262,6 +275,7 @@ async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut 
         }
         out.send(item).await?;
     }
+    out.send_left_out(left_out).await?;
     // Take all copies of one path together, because `catalog::shown` chooses among them.
     let configured = session.configured_archive()?;
     let mut copies = catalog::within(session, path).peekable();
@@ -313,7 +327,8 @@ async fn repair(
     tally: &Tally,
 ) -> Result<()> {
     let mut walk = session.walk(path)?;
-    while let Some(mut file) = walk.next_file()? {
+    let mut left_out = None;
+    while let Some(mut file) = walk.next_reachable(&mut left_out)? {
         let outcome = match request.undo {
             true => session.undo_repair(file.ino, &file.inode, request.dry_run),
             false => session.repair(file.ino, &file.inode, request.dry_run),
@@ -330,7 +345,10 @@ async fn repair(
         tally.note(item.changed, &item.failure);
         out.send(item).await?;
     }
-    Ok(())
+    if let Some(too_deep) = &left_out {
+        tally.note_failure(&too_deep.to_string());
+    }
+    out.send_left_out(left_out).await
 }
 
 /// Streams the content of a kept version. The stream fails at its end if the content does not match the seal.

@@ -5,7 +5,7 @@ use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use holdfast_beneath::RootedPath;
+use holdfast_beneath::{RootedPath, TooDeep, is_too_deep};
 use holdfast_config::Config;
 use holdfast_config::binds::resolve_parent;
 use holdfast_system::{mounts, transient};
@@ -74,6 +74,9 @@ pub(super) fn files(
             count += 1;
             if !is_watched(&file.path()) {
                 continue;
+            }
+            if is_too_deep(file.relative()) {
+                return Err(io::Error::other(TooDeep::at(&file.path())));
             }
             if kind.is_dir() {
                 pending.push_back(file);

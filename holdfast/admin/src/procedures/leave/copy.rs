@@ -15,7 +15,7 @@ use holdfast_host::migration::{binds, links};
 use holdfast_host::{leaving, mounts};
 use serde::{Deserialize, Serialize};
 
-use crate::import::{self, Exclusions};
+use crate::import::{self, DeepPaths, Exclusions};
 use crate::{Observer, escape, words};
 
 /// The space that must stay free on a volume, at most a tenth of it. The store may share the volume, and must not run
@@ -39,10 +39,13 @@ pub(super) struct LocalCopy {
     to: Option<PathBuf>,
     /// The rest of the mount has only the parents of `directories`, so it needs no copy.
     is_rest_empty: bool,
+    /// The operator has agreed to leave without the paths that are too deep.
+    #[serde(default)]
+    accept: bool,
 }
 
 impl LocalCopy {
-    pub(super) fn new(config: &Config, to: Option<&Path>) -> Result<Self> {
+    pub(super) fn new(config: &Config, to: Option<&Path>, accept: bool) -> Result<Self> {
         let to = to
             .map(|path| {
                 path.canonicalize()
@@ -58,6 +61,7 @@ impl LocalCopy {
             directories: Self::directories_of(config),
             to,
             is_rest_empty: false,
+            accept,
         };
         let own = [config.store.path.clone(), config.file.with_file_name("")];
         ensure!(
@@ -107,6 +111,7 @@ impl LocalCopy {
         let mut found = Vec::new();
         let mut volumes = BTreeMap::<u64, (PathBuf, u64)>::new();
         let mut counted = 0;
+        let mut too_deep = None;
         found.extend(self.to.as_deref().and_then(why_unsuitable));
         let own = mounts::containing(&self.mount)
             .map(|mount| mount.device)
@@ -127,8 +132,13 @@ impl LocalCopy {
                     escape::path(&other.point)
                 ));
             }
-            let (bytes, inodes) = import::measure(&self.mount.join(self.source(directory)), observer)?;
-            let bytes = bytes + inodes * BLOCK_BYTES;
+            // The first pass reports a directory that cannot be opened.
+            let source = RootedPath::open_root(&self.mount.join(self.source(directory)));
+            let size = source
+                .map(|source| import::measure(&source, observer))
+                .unwrap_or_default();
+            too_deep = too_deep.or(size.too_deep);
+            let bytes = size.bytes + size.inodes * BLOCK_BYTES;
             // The mount comes last and contains the other directories, which have been counted already.
             let bytes = if *directory == self.mount {
                 bytes.saturating_sub(counted)
@@ -143,6 +153,11 @@ impl LocalCopy {
             counted += bytes;
         }
         observer.clear_progress();
+        match too_deep {
+            Some(too_deep) if self.accept => observer.note(&format!("The copy is incomplete: {too_deep}.")),
+            Some(too_deep) => found.push(format!("{too_deep}, or leave without them with --accept")),
+            None => {}
+        }
         for (path, bytes) in volumes.into_values() {
             let space = rustix::fs::statvfs(&path)?;
             let free = space.f_bavail * space.f_frsize;
@@ -162,6 +177,11 @@ impl LocalCopy {
     /// Brings all copies up to date. `last` is true for the final pass, which is made while nothing writes.
     pub(super) fn pass(&mut self, last: bool, observer: &dyn Observer) -> Result<()> {
         let mount = RootedPath::open_root(&self.mount)?;
+        let too_deep = if self.accept {
+            DeepPaths::Skipped
+        } else {
+            DeepPaths::Refused
+        };
         for directory in self.all() {
             let copy = || {
                 let target = RootedPath::anywhere(&self.target(directory))?;
@@ -176,13 +196,18 @@ impl LocalCopy {
                     let own = RootedPath::open_root(&directory.join(inner))?;
                     let copy = target.join(inner);
                     holdfast_system::directories::create_like(&copy, &own.path())?;
-                    import::copy_out(&own, &copy.to_root()?, &Exclusions::default(), last, observer)?;
+                    let exclusions = Exclusions {
+                        too_deep,
+                        ..Exclusions::default()
+                    };
+                    import::copy_out(&own, &copy.to_root()?, &exclusions, last, observer)?;
                 }
                 let exclusions = Exclusions {
                     paths: separate
                         .map(|other| self.source(other))
                         .chain(kept().map(Path::to_owned))
                         .collect(),
+                    too_deep,
                     ..Exclusions::default()
                 };
                 import::copy_out(

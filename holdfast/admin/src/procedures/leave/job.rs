@@ -68,8 +68,9 @@ impl Job {
         to: Option<&Path>,
         start: Option<&str>,
         starts_pbx: bool,
+        accept: bool,
     ) -> Result<(Self, Vec<String>)> {
-        let copy = LocalCopy::new(config, to)?;
+        let copy = LocalCopy::new(config, to, accept)?;
         let found = copy.obstacles(cx.console)?;
         let addresses = leaving::addresses(config)?;
         let start = start.map(shell).transpose()?;

@@ -39,8 +39,8 @@ const GUARDS_WITHIN: Duration = Duration::from_secs(3);
 const RETRIES: usize = 2;
 
 /// Runs `holdfast leave` on the active node. `to` is a directory on another volume for the data. `start` is the shell
-/// command for the units that only vip-agent could start.
-pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>) -> Result<Ended> {
+/// command for the units that only vip-agent could start. With `accept`, the paths that are too deep are not copied.
+pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>, accept: bool) -> Result<Ended> {
     let session = Session::open(cx, NAME)?;
     if let Some(earlier) = session.undo_earlier()? {
         ensure!(
@@ -73,7 +73,7 @@ pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>) -> Result<E
     let (_, marks_orders) = session.identify();
     orders.retain(|key| marks_orders || cluster.order(key).is_none());
     let starts_pbx = cluster.in_force(Key::Stop).is_none();
-    let (job, mut found) = Job::plan(cx, &config, to, start, starts_pbx)?;
+    let (job, mut found) = Job::plan(cx, &config, to, start, starts_pbx, accept)?;
     if starts_pbx && !crate::pbx::is_working(&cluster) {
         found.push(
             "the PBX does not work. Repair it, or run `holdfast pbx stop` to leave with a stopped PBX".to_owned(),
