@@ -168,3 +168,50 @@ fn backups_that_are_lost_unreadable_or_repaired_are_not_taken_for_good_ones() {
     site.run("restic tag --set complete,tree=00000000");
     site.fail("holdfast backup restore --to second", "repaired or rewritten");
 }
+
+#[test]
+fn a_restore_brings_back_the_classes_that_were_set_by_hand() {
+    let site = Site::new();
+    let on_mount = |script: &str| sh(&site.active, &site.active.mnt(), script);
+    on_mount(
+        "mkdir -p gone/inner changed/inner other; holdfast classes set database gone; holdfast classes set logs changed --all
+        holdfast classes set durable gone/inner; holdfast classes set prompts other
+        echo saved | tee gone/file gone/inner/file changed/inner/file; chmod 751 gone; sync .",
+    );
+    let describe = "getfattr --only-values -n holdfast.class gone gone/file gone/inner/file changed changed/inner/file
+        stat -c %a gone";
+    let before = on_mount(describe);
+    sh(&site.active, site.work(), &site.script("holdfast backup run"));
+    on_mount("rm -r gone; holdfast classes clear changed --all; holdfast classes clear other");
+
+    let script = site.script("holdfast backup restore --work-dir . --yes --except other");
+    let said = sh(&site.active, site.work(), &script);
+    assert!(said.contains("Give ./gone the class database"), "{said}");
+    assert_eq!(on_mount(describe), before);
+    assert_eq!(on_mount("getfattr --only-values -n holdfast.class other"), "default");
+}
+
+#[test]
+fn each_command_names_a_tree_that_is_too_deep_and_deletes_nothing_for_it() {
+    let site = Site::new();
+    let on_mount = |script: &str| sh(&site.active, &site.active.mnt(), script);
+    on_mount(
+        "mkdir -p calls/nested; holdfast classes set recordings calls --all; echo audio >calls/kept.wav; cd calls/nested
+        perl -e 'for (1 .. 20) { mkdir qq(d) x 255; chdir qq(d) x 255 or die } open my $file, qq(>deep.wav) or die'",
+    );
+    let refusal = |command: &str| {
+        let said = on_mount(&format!("holdfast {command} $PWD/calls 2>&1 || echo refused"));
+        let is_named = said.contains("calls/nested/ddd") && said.contains("over 256 levels");
+        assert!(is_named && said.ends_with("refused\n"), "{command}: {said}");
+        said
+    };
+    assert!(refusal("recordings list").contains("kept.wav"));
+    refusal("recordings repair");
+    refusal("recordings purge --yes");
+    refusal("classes set --all durable");
+    assert_eq!(on_mount("cat calls/kept.wav"), "audio\n");
+    assert_eq!(
+        on_mount("getfattr --only-values -n holdfast.class calls/kept.wav"),
+        "durable"
+    );
+}

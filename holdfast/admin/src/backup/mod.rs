@@ -34,6 +34,7 @@ pub use job::{Source, check_name, release};
 pub use origin::{Backup, Listed, Origin};
 pub(crate) use repository::names_repository;
 pub use repository::{Failed, Repository};
+pub(crate) use site::Site;
 pub use site::SiteFiles;
 pub use standalone::Standalone;
 

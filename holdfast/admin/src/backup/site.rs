@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::{Backup, Repository};
 use crate::client::{ANSWER_WITHIN, Daemon, block_on};
 use crate::nodes::Nodes;
+use crate::restore::SavedClasses;
 use crate::{Observer, escape};
 
 /// The name of the site directory, at the top of the backup.
@@ -38,6 +39,8 @@ pub(crate) struct Site {
     configuration: String,
     /// The directories of the class `recordings`, escaped and relative to the mount.
     pub(super) recordings: Vec<String>,
+    /// The classes that were set by hand. Release 0.5.0 and earlier ones did not save them.
+    classes: SavedClasses,
     /// Lines that tell the operator what the PBX needs: the address, the software and the accounts.
     pub(super) needs: Vec<String>,
 }
@@ -58,6 +61,20 @@ impl Site {
         dump(repository, backup, FACTS)?
             .map(|mut command| repository.query(&mut command))
             .transpose()
+    }
+
+    /// Returns the classes that a backup has. If they cannot be read, that is only a warning, so that the data can be
+    /// restored anyway.
+    pub(crate) fn classes(repository: &Repository, backup: &Backup, observer: &dyn Observer) -> SavedClasses {
+        match Self::of(repository, backup) {
+            Ok(site) => site.map(|site| site.classes).unwrap_or_default(),
+            Err(error) => {
+                observer.note(&format!(
+                    "WARNING: the backup's classes cannot be read, so repeat your `holdfast classes set` commands: {error:#}"
+                ));
+                SavedClasses::default()
+            }
+        }
     }
 
     /// Returns the archive of recordings that the backup's configuration names, if any.
@@ -91,6 +108,7 @@ impl Site {
                 .filter(|(_, class)| *class == "recordings")
                 .map(|(path, _)| path.clone())
                 .collect(),
+            classes: SavedClasses::of(&classes),
             needs: Vec::new(),
         };
 

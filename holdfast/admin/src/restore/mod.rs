@@ -7,8 +7,10 @@
 //! 4. No recording leaves its directory. One that is in the way of a different file gets another name.
 //! 5. In a directory of messages, such as voicemail, a file that is newer than the backup's stays in place.
 //! 6. A restore that is interrupted and repeated has the same result.
+//! 7. A selected directory gets the class that it had been given by hand when the backup was made (`classes`).
 
 pub mod aside;
+mod classes;
 mod compare;
 pub mod marker;
 mod plan;
@@ -18,6 +20,7 @@ mod tests;
 
 #[doc(hidden)]
 pub use crate::compat::Trees;
+pub(crate) use classes::SavedClasses;
 pub(crate) use compare::Kind;
 pub use compare::{Comparison, Rules};
 pub use plan::{Action, Plan};

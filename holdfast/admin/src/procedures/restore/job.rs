@@ -18,12 +18,12 @@ use holdfast_proto::software::software_client::SoftwareClient;
 use serde::{Deserialize, Serialize};
 
 use super::download::{Download, classes, work_directory};
-use crate::backup::{Repository, check_room, checksums, deleted::Filter};
+use crate::backup::{Repository, Site, check_room, checksums, deleted::Filter};
 use crate::client::block_on;
 use crate::escape;
 use crate::procedures::Context;
 use crate::restore::marker::{Marker, active_here, lock, name_by_time};
-use crate::restore::{Comparison, Rules};
+use crate::restore::{Comparison, Rules, SavedClasses};
 use crate::runner::{Action, Superseded};
 
 const RECORDED_WITHIN: Duration = Duration::from_secs(20);
@@ -42,6 +42,9 @@ pub(in crate::procedures) struct Job {
     /// When the backup was made.
     #[serde(default)]
     pub(super) backup_unix_ms: u64,
+    /// The backup's classes for the selected directories.
+    #[serde(default)]
+    pub(super) classes: SavedClasses,
     /// The open mount and its lock. They are kept open between actions, because they belong to one period as the active
     /// node. Opening the path again could reach a later mount, in which another node may have finished the restore and
     /// started the PBX.
@@ -136,7 +139,12 @@ impl Job {
             .map(Path::new)
             .filter(|directory| directory.is_dir());
         let work = work_directory(parent.unwrap_or(WORK_DIR.as_ref()), status, mount)?;
-        let rules = Rules::new(&classes(cx)?, !marker.delete_newer_recordings, marker.selection.clone());
+        self.classes = Site::classes(repository, backup, cx.console).selected(&marker.selection);
+        let rules = Rules::new(
+            &self.classes.over(&classes(cx)?),
+            !marker.delete_newer_recordings,
+            marker.selection.clone(),
+        );
         let download = Download {
             repository,
             backup,
@@ -196,7 +204,11 @@ impl Job {
         let comparison = Comparison {
             backup: &files.with_context(|| format!("opening {}", escape::path(&self.files)))?,
             mount,
-            rules: &Rules::new(&classes(cx)?, !marker.delete_newer_recordings, marker.selection.clone()),
+            rules: &Rules::new(
+                &self.classes.over(&classes(cx)?),
+                !marker.delete_newer_recordings,
+                marker.selection.clone(),
+            ),
             is_copying: marker.copying,
         };
         if marker.copying {
@@ -214,6 +226,7 @@ impl Job {
         marker.copying = true;
         marker.procedure = self.marker.procedure.clone();
         marker.write(mount)?;
+        self.classes.apply(&comparison, &classes(cx)?, cx.console)?;
         comparison.copy(&plan, excluded, &marker.set_aside, cx.console)?;
         // Removing the marker lets the PBX start, so it comes last.
         checksums::ensure_unchanged(comparison.backup)?;

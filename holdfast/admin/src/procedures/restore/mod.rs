@@ -22,7 +22,7 @@ use self::download::{Download, classes, work_directory};
 pub(super) use self::job::Job;
 use super::session::Session;
 use super::{Context, Ended, record};
-use crate::backup::{Backup, Repository, check_room, checksums, holds::Holds};
+use crate::backup::{Backup, Repository, Site, check_room, checksums, holds::Holds};
 use crate::restore::marker::{Marker, active_here, lock, name_by_time};
 use crate::restore::{Comparison, Rules, Selection};
 use crate::runner::{Action, Check, Effect, Procedure, Step};
@@ -92,7 +92,9 @@ impl Restore<'_> {
         // Download the backup, show what would change, and check that the mount has room.
         let delete_newer_recordings =
             self.delete_newer_recordings || resumed.is_some_and(|marker| marker.delete_newer_recordings);
-        let classes = classes(cx)?;
+        let present_classes = classes(cx)?;
+        let saved_classes = Site::classes(self.repository, &backup, cx.console).selected(&selection);
+        let classes = saved_classes.over(&present_classes);
         let rules = Rules::new(&classes, !delete_newer_recordings, selection);
         let work = work_directory(self.work_dir, &status, &mount)?;
         ensure!(
@@ -113,6 +115,10 @@ impl Restore<'_> {
         };
         let preview = comparison.plan()?;
         cx.say(&preview.describe(self.verbose));
+        saved_classes
+            .describe(&present_classes)
+            .iter()
+            .for_each(|line| cx.say(line));
         let holds = Holds::of(self.repository, &backup)?;
         holds.describe(self.verbose).iter().for_each(|line| cx.say(line));
         let shown = escape::path(work.path());
@@ -191,6 +197,7 @@ impl Restore<'_> {
             work: work.path().into(),
             files: comparison.backup.path().into(),
             backup_unix_ms: backup.made_unix_ms(),
+            classes: saved_classes,
             is_verified: true,
             mount: Some((mount, mount_lock)),
         };
@@ -248,6 +255,7 @@ pub(super) fn complete_inherited(cx: &Context<'_>) -> Result<bool> {
         work: Default::default(),
         files: Default::default(),
         backup_unix_ms: 0,
+        classes: Default::default(),
         is_verified: false,
     };
     let procedure = Procedure {
