@@ -1,5 +1,7 @@
 //! Starts the two control servers: the Unix socket for local callers, and the control port for the peers.
 
+mod local_socket;
+
 use crate::access;
 use crate::events;
 use crate::live::Live;
@@ -20,7 +22,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
-use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
@@ -110,7 +112,7 @@ pub(crate) async fn start(
     })?;
     let local = Server::builder()
         .add_routes(access::guard(socket_routes))
-        .serve_with_incoming(UnixListenerStream::new(local));
+        .serve_with_incoming(local_socket::connections(local));
     let (accepted, connections) = mpsc::channel(HANDSHAKES_MAX);
     let remote_server = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_EVERY))
