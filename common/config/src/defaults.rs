@@ -72,9 +72,12 @@ pub const MIXED_DIRECTORIES: [&str; 1] = ["pbx/storage"];
 
 /// The directories in which the PBX of a built-in profile keeps voicemail and call records. PortSIP needs no entry,
 /// because its voicemail is among its recordings.
-pub(crate) const RESTORE_KEEPS_NEWER: [&str; 3] = [
+pub(crate) const RESTORE_KEEPS_NEWER: [&str; 6] = [
+    "var/lib/freeswitch/storage/voicemail",
     "var/log/asterisk/cdr-csv",
     "var/log/asterisk/cdr-custom",
+    "var/log/freeswitch/cdr-csv",
+    "var/log/freeswitch/xml_cdr",
     "var/spool/asterisk/voicemail",
 ];
 

@@ -217,3 +217,53 @@ fn a_selection_takes_all_of_a_database_or_nothing() {
         assert!(select(&[wrong], &[]).is_err(), "{wrong}");
     }
 }
+
+#[test]
+fn a_tree_that_is_too_deep_is_named_and_left_alone() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (backup, mount) = (directories[0].path(), directories[1].path());
+    let deep = format!("uploads/{}file", "d/".repeat(300));
+    write(&mount.join(&deep), "new", 0);
+    write(&backup.join("other"), "saved", 0);
+    let comparison = Comparison {
+        backup: &RootedPath::open_root(backup).unwrap(),
+        mount: &RootedPath::open_root(mount).unwrap(),
+        rules: &Rules::default(),
+        is_copying: false,
+    };
+    let plan = comparison.plan().unwrap();
+    assert!(plan.describe(false).contains("the directory \"uploads/d/d"));
+    let excluded = comparison.clear_way(&plan, "first").unwrap();
+    comparison
+        .copy(&plan, excluded, "first", &crate::observer::Silent)
+        .unwrap();
+    assert!(mount.join(&deep).exists() && mount.join("other").exists());
+}
+
+#[test]
+fn newer_voicemail_stays_for_each_pbx_that_has_some() {
+    let classes = holdfast_proto::control::Classes {
+        keep_newer: holdfast_config::recordings::Recordings::default().restore_keeps_newer,
+        ..Default::default()
+    };
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (backup, mount) = (directories[0].path(), directories[1].path());
+    let messages = [
+        "var/lib/freeswitch/storage/voicemail/default/pbx/1000/msg_1.wav",
+        "var/log/freeswitch/cdr-csv/Master.csv",
+        "var/spool/asterisk/voicemail/default/1000/INBOX/msg0000.wav",
+    ];
+    for message in messages {
+        write(&mount.join(message), "new", 2);
+    }
+    let comparison = Comparison {
+        backup: &RootedPath::open_root(backup).unwrap(),
+        mount: &RootedPath::open_root(mount).unwrap(),
+        rules: &Rules::new(&classes, true, Selection::default()),
+        is_copying: false,
+    };
+    assert_eq!(
+        comparison.plan().unwrap().steps,
+        messages.map(|path| (Action::Keep, path.into()))
+    );
+}
