@@ -29,6 +29,7 @@ pub mod limits;
 mod lint;
 mod merge;
 pub mod monitoring;
+pub mod nesting;
 mod network;
 mod paths;
 pub mod preflight;

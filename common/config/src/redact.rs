@@ -185,7 +185,10 @@ impl Redactor {
 
     /// Returns a configuration without its comments and without the strings that may be secret, and learns those.
     pub fn configuration(&mut self, text: &str) -> String {
-        let Ok(table) = text.parse::<toml::Table>() else {
+        let parsed = crate::nesting::check(text)
+            .ok()
+            .and_then(|()| text.parse::<toml::Table>().ok());
+        let Some(table) = parsed else {
             text.lines()
                 .filter_map(|line| line.split_once('='))
                 .for_each(|(_, value)| self.learn_words([value]));

@@ -6,8 +6,8 @@ use std::ops::Range;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::key;
 use crate::limits::NESTING_MAX;
+use crate::{key, nesting};
 
 /// A file with more wrong lines than this is probably not a configuration.
 const WRONG_LINES_MAX: usize = 10;
@@ -32,6 +32,15 @@ pub(crate) fn parse(text: &str) -> Parsed {
     let mut text = text.to_owned();
     let mut mistakes = Vec::new();
     let table = loop {
+        // This is checked in each round, because the removal of a wrong line can change the nesting of the others.
+        if let Err(error) = nesting::check(&text) {
+            mistakes.push(Mistake {
+                offset: error.offset,
+                key: "syntax".to_owned(),
+                message: error.to_string(),
+            });
+            return Parsed { mistakes, ..locate("") };
+        }
         let error = match text.parse::<toml::Table>() {
             Ok(table) => break Some(table),
             Err(error) => error,

@@ -57,6 +57,7 @@ fn parse_wait(text: &str) -> std::result::Result<Duration, String> {
 
 impl Doctor {
     pub fn run(self) -> Result<ExitCode> {
+        crate::signals::end_programs_with_command();
         let file = self.target.config.as_deref().unwrap_or(CONFIG_FILE.as_ref());
         if leaving::state(file).is_some() {
             complain("This server has left its cluster, so there is nothing to check.");

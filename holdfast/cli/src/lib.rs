@@ -47,6 +47,7 @@ mod retention;
 pub mod scrub;
 pub mod serve;
 mod setup;
+mod signals;
 pub mod snapshot;
 pub mod status;
 pub mod switchover;

@@ -19,6 +19,7 @@ pub fn run(file: &Path) -> Result<()> {
 
 /// Prints the findings to standard error and the verdict last. Returns whether the file is accepted.
 pub(crate) fn report(file: &Path, is_strict: bool) -> Result<bool> {
+    crate::signals::end_programs_with_command();
     let mut review = Review::of_file(file)?;
     preflight::check(&mut review);
     let name = escape::path(file);

@@ -115,6 +115,9 @@ pub fn unit_among(unit: &Unit, all: &[Unit], mount: &Path) -> Checked {
         UnitControl::Systemd { unit } => systemd::check(unit, mount, &mut checked),
         UnitControl::Compose(compose) => {
             checked.note("compose", regular_file("a compose file", &compose.file, replicated));
+            if matches!(look_up(&compose.file, replicated), Lookup::Found(_)) {
+                checked.note("compose", compose.check_aliases());
+            }
             checked.note("compose", compose_program());
             checked.note(
                 if compose.docker_socket.is_some() {

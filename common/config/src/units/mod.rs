@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use crate::check::is_word;
 use crate::document::{Document, shorten};
-use crate::limits::UNITS_MAX;
+use crate::limits::{DIRECTORIES_MAX, UNITS_MAX};
 use crate::{Unit, raw};
 
 pub use digest::{units_fingerprint, units_summary};
@@ -26,6 +26,23 @@ pub(crate) fn check(document: &Document, raw: Vec<raw::Unit>) -> Vec<Unit> {
         let what = format!("at most {UNITS_MAX} units, which is the limit");
         document.report(document.expected(&format!("unit[{UNITS_MAX}]"), what, raw.len()));
         return Vec::new();
+    }
+    let mut directories = 0;
+    for (index, unit) in raw.iter().enumerate() {
+        for (key, paths) in [
+            ("links", &unit.links),
+            ("binds", &unit.binds),
+            ("keep_local", &unit.keep_local),
+        ] {
+            directories += paths.as_ref().map_or(0, Vec::len);
+            if directories > DIRECTORIES_MAX {
+                let what = format!(
+                    "at most {DIRECTORIES_MAX} directories in the links, binds and keep_local of all units, which is the limit"
+                );
+                document.report(document.expected(&format!("unit[{index}].{key}"), what, directories));
+                return Vec::new();
+            }
+        }
     }
     let mut units: Vec<Unit> = Vec::new();
     for (index, raw) in raw.into_iter().enumerate() {

@@ -185,9 +185,19 @@ fn input_beyond_a_limit_is_refused() {
     }
     let units = "[[unit]]\n".repeat(UNITS_MAX);
     assert!(findings(&format!("{GOOD}{units}"))[0].contains("at most 1000 units"));
+    let binds = String::from_iter((0..30_000).map(|index| format!("'/srv/{index}', ")));
+    let found = findings(&format!(
+        "{GOOD}[[unit]]\nname = 'many'\nsystemd = 'a.service'\nbinds = [{binds}]\n"
+    ));
+    assert!(found[0].contains("at most 1000 directories"), "{found:?}");
     for deep in [
         format!("a = {}", "[".repeat(100_000)),
         format!("{}a = 1", "a.".repeat(100_000)),
+        format!(
+            "x = {}1{}",
+            format!("{{{}a = ", "a.".repeat(78)).repeat(78),
+            "}".repeat(78)
+        ),
     ] {
         assert!(
             findings(&deep)[0].contains("at most 80 levels"),

@@ -14,12 +14,12 @@ mod tests;
 pub(crate) mod units;
 pub mod update;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_config::{ClassRule, Config, Unit, text};
+use holdfast_config::{ClassRule, Config, Unit, nesting, text};
 use holdfast_host::profiles::{self, Record, built_in};
 use holdfast_proto::control::SharedFile;
 use serde::Deserialize;
@@ -27,6 +27,9 @@ use serde::Deserialize;
 pub use self::dependencies::CERTBOT;
 pub use self::directories::Directories;
 use crate::{escape, words};
+
+/// The most files that one profile names.
+const FILES_MAX: usize = 100;
 
 /// The keys of profile.toml, which docs/units.md#write-a-profile describes.
 #[derive(Debug, Deserialize)]
@@ -43,7 +46,7 @@ struct Description {
     note: Option<String>,
     firewall_advice: Option<String>,
     #[serde(default)]
-    files: Vec<String>,
+    files: BTreeSet<String>,
     #[serde(default)]
     directories_command: Vec<String>,
     #[serde(default)]
@@ -85,7 +88,9 @@ fn is_file_name(name: &str) -> bool {
 impl Layer {
     /// Reads and validates a layer. `file` returns the contents of the profile's file with a given name.
     fn read(file: impl Fn(&str) -> Result<String>) -> Result<Self> {
-        let description: Description = toml::from_str(&file("profile.toml")?).context("profile.toml")?;
+        let text = file("profile.toml")?;
+        nesting::check(&text).context("profile.toml")?;
+        let description: Description = toml::from_str(&text).context("profile.toml")?;
         for name in description.files.iter().chain([&description.name]) {
             ensure!(
                 is_file_name(name),
@@ -105,8 +110,15 @@ impl Layer {
             .iter()
             .map(String::as_str)
             .chain(scripts.filter(|script| is_file_name(script)));
+        let names = BTreeSet::from_iter(names);
+        ensure!(
+            names.len() <= FILES_MAX,
+            "profile.toml: expected at most {FILES_MAX} files, which is the limit; got {}",
+            names.len()
+        );
         Ok(Self {
             files: names
+                .into_iter()
                 .map(|name| Ok((name.to_owned(), file(name)?)))
                 .collect::<Result<_>>()?,
             units: file("units.toml")?,

@@ -250,3 +250,18 @@ fn a_mistake_in_a_unit_is_named_by_the_profiles_own_line() {
         assert!(error.contains("/units.toml:5: "), "{error}");
     }
 }
+
+#[test]
+fn a_file_counts_once_and_input_beyond_a_limit_is_refused() {
+    let profile = own(&format!("files = [{}]", "'units.toml', ".repeat(5000)), "").unwrap();
+    assert_eq!(profile.own_layer().description.files.len(), 1);
+    let refusal = |description: &str, units: &str| format!("{:#}", own(description, units).unwrap_err());
+    let names = String::from_iter((0..=FILES_MAX).map(|number| format!("'f{number}', ")));
+    assert!(refusal(&format!("files = [{names}]"), "").contains("at most 100 files"));
+    let nested = format!(
+        "x = {}1{}",
+        format!("{{{}a = ", "a.".repeat(78)).repeat(78),
+        "}".repeat(78)
+    );
+    assert!(refusal(&nested, "").contains("at most 80 levels") && refusal("", &nested).contains("at most 80 levels"));
+}

@@ -98,6 +98,7 @@ pub(crate) fn merge<'a>(files: impl IntoIterator<Item = &'a str>, find: FindServ
     let mut units = Vec::<Table>::new();
     let mut last_comments = String::new();
     for file in files {
+        holdfast_config::nesting::check(file)?;
         let document = file.parse::<DocumentMut>()?;
         let mut new = Vec::new();
         last_comments += document.trailing().as_str().unwrap_or_default();

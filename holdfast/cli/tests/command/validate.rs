@@ -142,3 +142,38 @@ fn errors_and_warnings_are_reported_together() {
     assert_eq!((code, printed.as_str()), (1, ""));
     assert!(complaint.ends_with("invalid: 1 error and 1 warning\n"), "{complaint}");
 }
+
+#[test]
+fn compose_gets_no_nested_aliases_and_does_not_outlive_the_command() {
+    let site = Site::new("127.38.9.");
+    site.append("\n[[unit]]\nname = 'pbx'\ncompose = '{dir}/compose.yml'\n");
+    // This Compose keeps a pipe open for as long as it runs.
+    let pipe = site.path("pipe");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
+    let script = format!(
+        "#!/bin/sh\n[ $2 = version ] || {{ sleep 20; echo survived; }} >{}\n",
+        at(&pipe)
+    );
+    fs::write(site.path("docker"), script).unwrap();
+    fs::set_permissions(site.path("docker"), Permissions::from_mode(0o755)).unwrap();
+    let mut validate = std::process::Command::new(env!("CARGO_BIN_EXE_holdfast"));
+    validate.args(["config", "validate", at(&site.config())]);
+    validate.env("PATH", format!("{}:/usr/bin:/bin", at(site.directory.path())));
+
+    let level = |number: usize| format!("x-{number}: &a{number} [{}]\n", format!("*a{}, ", number - 1).repeat(9));
+    let aliases = format!("x-0: &a0 x\n{}", String::from_iter((1..10).map(level)));
+    fs::write(site.path("compose.yml"), aliases).unwrap();
+    let (_, _, complaint) = outcome(&validate.output().unwrap());
+    assert!(complaint.contains("expand to more than 1 MiB"), "{complaint}");
+
+    fs::write(site.path("compose.yml"), "services: {}\n").unwrap();
+    let mut running = validate.spawn().unwrap();
+    let pipe = fs::File::open(&pipe).unwrap();
+    rustix::process::kill_process(
+        rustix::process::Pid::from_child(&running),
+        rustix::process::Signal::TERM,
+    )
+    .unwrap();
+    assert_eq!(std::io::read_to_string(pipe).unwrap(), "");
+    running.wait().unwrap();
+}

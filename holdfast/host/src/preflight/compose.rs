@@ -23,6 +23,8 @@ pub fn remarks(config: &Config, unit: &Unit) -> Option<Remarks> {
     if replicated.iter().chain([mount]).any(|it| compose.file.starts_with(it)) {
         return None;
     }
+    // The check of the unit reports this.
+    compose.check_aliases().ok()?;
     let variables = config.unit_variables().into_iter().chain([
         ("HOLDFAST_UNIT", unit.name.clone()),
         ("PWD", compose.directory().display().to_string()),

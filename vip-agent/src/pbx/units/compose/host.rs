@@ -236,6 +236,7 @@ impl Server {
         let config = config.clone();
         let known = *self.program.get();
         let (program, files) = off_runtime(move || {
+            config.check_aliases().map_err(|what| Error::Unhealthy { what })?;
             let program = known.map_or_else(|| docker::Compose::find().map(|compose| compose.words), Ok);
             Ok((
                 program.map_err(|error| Error::Unhealthy {

@@ -1,6 +1,8 @@
 //! Finds the files of a Docker Compose project, and the settings in it that an operator should be warned about.
 //! vip-agent and `holdfast config validate` share this module.
 
+mod aliases;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -49,6 +51,19 @@ impl Compose {
         }
         let merged = self.overrides().find(|file| file.exists());
         [self.file.clone()].into_iter().chain(merged).collect()
+    }
+
+    /// Fails if Compose must not be run on the project, because the aliases in one of its `files` expand too far. Compose
+    /// itself reports a file that cannot be read.
+    pub fn check_aliases(&self) -> Result<(), String> {
+        let is_refused = |file: &PathBuf| crate::text::read(file).is_ok_and(|text| aliases::expand_too_far(&text));
+        match self.files().into_iter().filter(|file| file.is_file()).find(is_refused) {
+            Some(file) => Err(format!(
+                "the YAML aliases in {file:?} expand to more than {} MiB, which is the limit; nest them less",
+                crate::limits::FILE_BYTES_MAX >> 20
+            )),
+            None => Ok(()),
+        }
     }
 
     fn overrides(&self) -> impl Iterator<Item = PathBuf> {
