@@ -11,9 +11,9 @@ use crate::open::recover;
 use crate::resync::Target;
 use crate::store::Store;
 use crate::store::identity::Identity;
+use crate::store::size::Size;
 
-/// Works like `Target::begin`. With a `reserve`, the store keeps its current state while more than that many bytes are
-/// free.
+/// Works like `Target::begin`. With a `reserve`, the store keeps its current state.
 pub fn begin_resync<D: Disk, M: Meta>(
     disk: D,
     meta: M,
@@ -30,16 +30,6 @@ pub fn kept_by<D: Disk, M: Meta>(target: &Target<D, M>) -> Option<KeptRecord> {
     target.kept.as_ref()?.record()
 }
 
-/// Drops the state that this resync keeps if the disk is close to its reserve.
-pub fn make_room_for_resync<D: Disk, M: Meta>(target: &Target<D, M>) -> Result<(), StoreError> {
-    target.kept.as_ref().map_or(Ok(()), |kept| kept.check_space())
-}
-
-/// Does the same for a store whose redo after a resync has not ended yet.
-pub fn make_room_for_redo<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<(), StoreError> {
-    store.kept.as_ref().map_or(Ok(()), |(kept, _)| kept.check_space())
-}
-
 /// Returns true if a forced recovery has begun to change the store, so that no resync may continue on it.
 pub fn is_recovery_begun<D: Disk>(disk: &D) -> Result<bool, StoreError> {
     recover::was_begun(disk)
@@ -48,6 +38,11 @@ pub fn is_recovery_begun<D: Disk>(disk: &D) -> Result<bool, StoreError> {
 /// Returns the history of the file system that begins with this root directory.
 pub fn history_of_new_root(root: &Inode) -> u64 {
     crate::resync::history_of_root(root, 0)
+}
+
+/// Returns the space that the state takes that is kept during the redo after a resync.
+pub fn kept_size_during_redo<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<Size, StoreError> {
+    store.kept.as_ref().map_or(Ok(Size::default()), |(kept, _)| kept.size())
 }
 
 /// Returns the record of the state that is kept during the redo after a resync, if there is one.

@@ -6,10 +6,11 @@ use crate::model::{at, ops};
 use crate::node::script::{Life, Step, borders, steps};
 use crate::node::{Node, identity, look};
 use crate::store_copy::{Alive, life, pass};
+use holdfast_storage::apply::Committed;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::internal::{Kept, begin_resync, kept_by, make_room_for_resync};
+use holdfast_storage::internal::{Kept, begin_resync, kept_by, kept_during_redo};
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open::{self, recover};
 use holdfast_storage::plan::op::Op;
@@ -234,15 +235,10 @@ fn transfer(target: &mut Target<SimDisk, SimMeta>, source: &mut Life<SimDisk>) {
     assert!(pass(target, &reader, &mut alive, &mut { u32::MAX }).unwrap());
 }
 
-#[test]
-fn only_changed_blocks_are_set_aside_and_only_until_the_new_state_is_complete() {
-    let (store, mut source) = store_and_source(3);
-    let mut target = store.begin(Some(RESERVE)).unwrap();
-    transfer(&mut target, &mut source);
-    assert_eq!(store.disk.allocated("kept/0000000000000002").unwrap(), 3 * 4096);
-    assert_eq!(store.format_line(), "holdfast store, format 4");
+/// Returns the end of a resync whose redo needs one more entry.
+fn joint_after(source: &Life<SimDisk>) -> Joint {
     let checkpoint = source.node.logged();
-    let joint = Joint {
+    Joint {
         checkpoint,
         checkpoint_term: Term(3),
         joined: checkpoint.next(),
@@ -250,8 +246,17 @@ fn only_changed_blocks_are_set_aside_and_only_until_the_new_state_is_complete() 
         leader: 1,
         source_tip: None,
         before_tip: None,
-    };
-    let identity = target.finish(&identity(), [8; 16], joint).unwrap();
+    }
+}
+
+#[test]
+fn only_changed_blocks_are_set_aside_and_only_until_the_new_state_is_complete() {
+    let (store, mut source) = store_and_source(3);
+    let mut target = store.begin(Some(RESERVE)).unwrap();
+    transfer(&mut target, &mut source);
+    assert_eq!(store.disk.allocated("kept/0000000000000002").unwrap(), 3 * 4096);
+    assert_eq!(store.format_line(), "holdfast store, format 4");
+    let identity = target.finish(&identity(), [8; 16], joint_after(&source)).unwrap();
     let mut node = Node::open_as(store.disk.clone(), store.meta.clone(), identity).unwrap();
     Identity::upgrade_to(&store.disk, 3).unwrap();
     node.checkpoint().unwrap();
@@ -266,22 +271,78 @@ fn only_changed_blocks_are_set_aside_and_only_until_the_new_state_is_complete() 
 }
 
 #[test]
-fn the_state_is_dropped_before_the_disk_reaches_its_reserve() {
-    for is_dropped_by_receiver in [false, true] {
+fn a_full_disk_interrupts_the_resync_and_leaves_the_state_alone() {
+    for free in [0, RESERVE / 8] {
         let (store, mut source) = store_and_source(64);
         let mut target = store.begin(Some(RESERVE)).unwrap();
-        assert!(kept_by(&target).is_some());
-        store.leave_free(RESERVE + 4096);
-        if is_dropped_by_receiver {
-            make_room_for_resync(&target).unwrap();
-            assert_eq!(kept_by(&target), None);
-        }
+        store.leave_free(free);
+        let (pairs, _) = Source::new(source.node.store.clone()).keys(b"", b"").unwrap();
+        assert!(matches!(target.take(b"", b"", pairs), Err(StoreError::NoRoom)));
+        store.leave_free(64 << 20);
         transfer(&mut target, &mut source);
-        assert_eq!(kept_by(&target), None);
-        assert!(store.disk.space().unwrap().free > RESERVE);
-        assert!(store.recover().is_err());
-        assert_eq!(store.format_line(), "holdfast store, format 2");
+        assert_eq!(target.kept_size().unwrap().bytes, 64 * 4096);
+        store.recover().unwrap();
     }
+}
+
+#[test]
+fn a_full_disk_postpones_the_preparation_of_the_state() {
+    let mut life = Life::begin(SimDisk::new());
+    life.node.make_file(at(1), 64 * 4096);
+    life.node.append().unwrap();
+    let (model, Node { disk, meta, .. }) = (life.models[0].clone(), life.node);
+    let store = Stopped { disk, meta, model };
+    store.leave_free(8 * 4096);
+    assert!(matches!(store.begin(Some(RESERVE)), Err(StoreError::NoRoom)));
+    store.leave_free(64 << 20);
+    assert!(kept_by(&store.begin(Some(RESERVE)).unwrap()).is_some());
+    let view = store.kept().unwrap().unwrap().into_view();
+    assert_eq!(view.read(Ino(2), 0, 64 * 4096).unwrap().len(), 64 * 4096);
+}
+
+#[test]
+fn redo_waits_for_room_and_gives_the_state_up_only_if_it_can_then_finish() {
+    let (store, mut source) = store_and_source(32);
+    let mut target = store.begin(Some(RESERVE / 8)).unwrap();
+    transfer(&mut target, &mut source);
+    let identity = target.finish(&identity(), [8; 16], joint_after(&source)).unwrap();
+    let mut node = Node::open_as(store.disk.clone(), store.meta.clone(), identity).unwrap();
+    node.propose(at(3), &write(2, 40 * 4096, 4096)).unwrap();
+    let (index, term, data) = (
+        node.waiting[0].index,
+        node.waiting[0].term,
+        node.waiting[0].data.clone(),
+    );
+    let entries = [Committed { index, term, data }];
+
+    store.leave_free(0);
+    assert!(!node.applier.set_aside_for(&entries).unwrap());
+    node.applier.give_up_kept_state_if_that_suffices().unwrap();
+    assert!(kept_during_redo(&node.store).is_some());
+
+    store.leave_free(4096);
+    assert!(!node.applier.set_aside_for(&entries).unwrap());
+    node.applier.give_up_kept_state_if_that_suffices().unwrap();
+    assert_eq!(kept_during_redo(&node.store), None);
+    assert!(node.applier.set_aside_for(&entries).unwrap());
+    assert_eq!(store.format_line(), "holdfast store, format 2");
+}
+
+#[test]
+fn a_deleted_file_is_kept_without_a_copy() {
+    let (store, _) = store_and_source(1);
+    let mut source = Life::begin(SimDisk::new());
+    source.node.checkpoint().unwrap();
+    let (disk, meta) = (store.disk.clone(), store.meta.clone());
+    let mut target = begin_resync(disk, meta, &identity(), true, Some(RESERVE), &mut |_, _| {}).unwrap();
+    let (calls, read) = (store.disk.calls(), store.disk.bytes_read());
+    store.leave_free(0);
+    transfer(&mut target, &mut source);
+    assert!(store.disk.calls() <= calls + 3);
+    assert_eq!(store.disk.bytes_read(), read);
+    assert_eq!(store.disk.allocated("kept/0000000000000002").unwrap(), 64 * 4096);
+    let view = store.kept().unwrap().unwrap().into_view();
+    assert_eq!(view.read(Ino(2), 0, 64 * 4096).unwrap().len(), 64 * 4096);
 }
 
 #[test]

@@ -72,14 +72,14 @@ use holdfast_monitoring::Monitor;
 use holdfast_replicator::Replica;
 use holdfast_replicator::internal::{lock_code, lock_stack};
 use holdfast_replicator::node::role::Role;
-use holdfast_replicator::resync::OfferWatch;
+use holdfast_replicator::resync::{OfferWatch, OldState};
 use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_replicator::runtime::net::PROTOCOL;
 use holdfast_replicator::runtime::resync::Receiver;
 use holdfast_storage::RealStore;
 use live::Live;
 use options::options;
-use resync::Outcome;
+use resync::{Outcome, Start};
 use std::sync::Arc;
 use stop::Stop;
 
@@ -117,9 +117,8 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     }
     mounts::check_can_mount(&config.mount.path)?;
     mounts::detach_dead_binds();
-    // `pending_resync` is `Some` if a resync must run next. Its value is true if the store's checksums are certain to
-    // match its files.
-    let mut pending_resync = Receiver::is_needed(&options(&config, protocol))?.then_some(false);
+    // `pending_resync` is `Some` if a resync must run next.
+    let mut pending_resync = Receiver::is_needed(&options(&config, protocol))?.then_some(Start::COLD);
     let live = Arc::new(Live::new(config)?);
     let monitor = holdfast_monitoring::start(&live.current().config)?;
     // `watchdog_feeder` feeds systemd's watchdog between serving and a resync. It is not needed before a resync with
@@ -140,10 +139,10 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             .build()?;
         let config = Arc::new(live.current().config.clone());
         let options = options(&config, protocol);
-        if let Some(is_intact) = pending_resync.take() {
+        if let Some(start) = pending_resync.take() {
             drop(watchdog_feeder.take());
             let stop = stop_listener(&mut stop)?;
-            let outcome = runtime.block_on(resync::receive(live.clone(), monitor.clone(), options, is_intact, stop));
+            let outcome = runtime.block_on(resync::receive(live.clone(), monitor.clone(), options, start, stop));
             runtime.shutdown_timeout(RUNTIME_SHUTDOWN_WITHIN);
             if matches!(outcome?, Outcome::Stopped) {
                 notify::send(notify::State::Stopping);
@@ -168,19 +167,20 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             drills: 0.into(),
         });
         let ended = runtime.block_on(serve(&local, monitor.clone(), &replica, &stop_listener(&mut stop)?));
-        if matches!(ended, Ok(Ended::NeedsResync)) {
+        if matches!(ended, Ok(Ended::NeedsResync(_))) {
             watchdog_feeder = Some(notify::WatchdogFeeder::start());
         } else {
             notify::send(notify::State::Stopping);
         }
         runtime.shutdown_timeout(RUNTIME_SHUTDOWN_WITHIN);
         stop_replica(replica)?;
-        if matches!(ended?, Ended::Stopped) {
+        let Ended::NeedsResync(old_state) = ended? else {
             monitor.stop();
             tracing::info!("stopped; everything is on disk");
             return Ok(());
-        }
-        pending_resync = Some(local.handle.is_sound());
+        };
+        let is_intact = local.handle.is_sound();
+        pending_resync = Some(Start { is_intact, old_state });
         dropped = local.handle.dropped();
         drop(local);
         wait_until_store_is_released(&store)?;
@@ -204,7 +204,7 @@ fn wait_until_store_is_released(store: &std::sync::Weak<RealStore>) -> anyhow::R
 enum Ended {
     Stopped,
     /// This node cannot catch up from the log, and a peer has agreed to resync it.
-    NeedsResync,
+    NeedsResync(OldState),
 }
 
 fn stop_listener(stop: &mut Option<Stop>) -> anyhow::Result<Stop> {
@@ -234,15 +234,15 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
                     local.handle.end_recovery()?;
                     tracing::info!("the forced recovery is complete: two nodes have all the data again");
                 }
-                if parts.offers.is_agreed(&mut offers).await {
-                    break Ended::NeedsResync;
+                if let Some(old_state) = parts.offers.agree(&mut offers).await {
+                    break Ended::NeedsResync(old_state);
                 }
             }
         }
     };
     match ended {
         Ended::Stopped => tracing::info!("stopping"),
-        Ended::NeedsResync => {
+        Ended::NeedsResync(_) => {
             tracing::info!("this node cannot catch up from the log; closing the store for a resync");
             if let Some(dropped) = local.handle.give_up_tail() {
                 tracing::warn!(
@@ -263,7 +263,7 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
     let _ = sync::blocking(mounts::detach_dead_binds).await;
     let why = match ended {
         Ended::Stopped => "the daemon was stopped",
-        Ended::NeedsResync => "this node began a resync",
+        Ended::NeedsResync(_) => "this node began a resync",
     };
     parts.snapshots.close(why).await;
     servers.stop();

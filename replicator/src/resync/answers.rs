@@ -7,11 +7,12 @@ use super::{ResyncError, Session};
 use crate::integrity::BlockId;
 use crate::node::span;
 use bytes::Bytes;
-use holdfast_proto::copy::{Begun, BlocksAnswer, Ended, KeysAnswer, KeysRequest, Pair, Piece, Range};
+use holdfast_proto::copy::{Begun, BlocksAnswer, Ended, KeysAnswer, KeysRequest, Pair, Piece, Range, StoreSize};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::resync::{BLOCKS_MAX, Joint, Source as Reader};
+use holdfast_storage::store::size::Size;
 use holdfast_storage::types::{BLOCK, Ino, MAX_FILE};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,8 +20,13 @@ use std::time::Duration;
 /// No receiver asks for more ranges at once.
 const RANGES_MAX: usize = 1 << 16;
 
-/// Builds the answer to `Begin`. The transport adds the session's number and the source's name.
-pub fn begun<D: Disk, M: Meta>(reader: &Reader<D, M>, session: &Session) -> Result<Begun, StoreError> {
+/// Builds the answer to `Begin`. The transport adds the session's number and the source's name. `size` is that of
+/// the source's contents, if it is known yet.
+pub fn begun<D: Disk, M: Meta>(
+    reader: &Reader<D, M>,
+    session: &Session,
+    size: Option<Size>,
+) -> Result<Begun, StoreError> {
     Ok(Begun {
         keys: reader.count()?,
         checkpoint: session.basis.checkpoint.0,
@@ -30,6 +36,7 @@ pub fn begun<D: Disk, M: Meta>(reader: &Reader<D, M>, session: &Session) -> Resu
         ancestry: session.ancestry.0.iter().copied().map(span::encode).collect(),
         hashes: session.hashes.to_vec(),
         has_quorum: Some(session.has_quorum),
+        size: size.map(|Size { bytes, files }| StoreSize { bytes, files }),
         ..Begun::default()
     })
 }

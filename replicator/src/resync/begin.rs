@@ -14,13 +14,13 @@ use holdfast_storage::store::identity::Identity;
 /// `has_valid_checksums` is true if the store's checksums are known to match its files. Otherwise they are recomputed,
 /// and `report_progress` receives the number of files read so far and their total.
 ///
-/// The store keeps its last consistent state while more than `reserve` bytes are free. A divergent store keeps nothing,
-/// because its state is known to be wrong.
+/// With a `reserve`, the store keeps its last consistent state. A divergent store keeps nothing, because its state is
+/// known to be wrong.
 pub fn begin_receiving<D: Disk, M: Meta>(
     (disk, meta): (D, M),
     identity: &Identity,
     own: NodeId,
-    reserve: u64,
+    reserve: Option<u64>,
     has_valid_checksums: bool,
     report_progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Target<D, M>, StoreError> {
@@ -30,7 +30,7 @@ pub fn begin_receiving<D: Disk, M: Meta>(
         meta,
         identity,
         has_valid_checksums,
-        (!is_divergent).then_some(reserve),
+        reserve.filter(|_| !is_divergent),
         report_progress,
     )
 }

@@ -2,6 +2,7 @@
 
 use crate::NodeId;
 use holdfast_storage::error::{LogError, chain};
+use holdfast_storage::store::size::Size;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResyncError {
@@ -36,11 +37,11 @@ pub enum ResyncError {
     #[error("its answer is incomplete or does not match the request")]
     BadAnswer,
     #[error(
-        "the store's disk has {} MiB free, and {} MiB are kept in reserve. Check that the right volume is mounted. If it is, enlarge it or remove files on the active node",
+        "the store's disk has {} MiB free, and the resync needs at least {}. Check that the right volume is mounted. If it is, enlarge it or remove files on the active node",
         .free >> 20,
-        .reserve >> 20
+        more(*.missing)
     )]
-    DiskFull { free: u64, reserve: u64 },
+    DiskFull { free: u64, missing: Size },
     /// The message of a peer, the transport, the log or the store. No decision depends on its text.
     #[error("{0}")]
     Reported(String),
@@ -52,6 +53,16 @@ pub enum ResyncError {
     SourceLacksEntries,
     #[error("it cannot show that it has all changes that this node has committed. This node's data is not overwritten")]
     UnknownAncestry,
+}
+
+/// Describes an amount of space that is missing.
+fn more(missing: Size) -> String {
+    let mib = missing.bytes.div_ceil(1 << 20);
+    match missing.files {
+        0 => format!("{mib} MiB more"),
+        files if mib == 0 => format!("{files} more inodes"),
+        files => format!("{mib} MiB and {files} inodes more"),
+    }
 }
 
 impl From<LogError> for ResyncError {

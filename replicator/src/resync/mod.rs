@@ -21,6 +21,7 @@ mod error;
 mod finish;
 mod offer;
 mod receiver;
+mod room;
 mod source;
 
 pub use crate::node::checks::end_mark;
@@ -30,4 +31,5 @@ pub use error::{Failure, ResyncError};
 pub use finish::finish;
 pub use offer::{OfferWatch, accepts, agrees, begin_request, is_offer, offer_request};
 pub use receiver::{Action, Event, Missing, Progress, Receiver};
+pub use room::{OldState, Room, size_of_source};
 pub use source::{COMMITTED_WITHIN, EndStep, Ending, Session, Source, Unleased, given_up};

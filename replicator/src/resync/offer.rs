@@ -1,18 +1,23 @@
 //! Decides when a running replica shuts down in order to be resynced.
 //!
 //! A leader *offers* a resync by naming the replica in its status. The replica then sends `Begin` to that leader,
-//! checks the answer with [`agrees`], and only then stops.
+//! checks the answer with [`agrees`] and [`OfferWatch::check_room`], and only then stops.
 
-use super::{ResyncError, Source, ancestry};
+use super::{OldState, ResyncError, Room, Source, ancestry, size_of_source};
 use crate::NodeId;
 use crate::node::lineage::Lineage;
 use crate::node::view::View;
 use holdfast_proto::control::{NodeStatus, Role};
 use holdfast_proto::copy::{BeginRequest, Begun};
 use holdfast_storage::disk::Disk;
-use holdfast_storage::error::chain;
+use holdfast_storage::error::{StoreError, chain};
+use holdfast_storage::internal::kept_size_during_redo;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::resync::{GivenUp, history, may_copy_over};
+use holdfast_storage::store::size::Size;
+
+/// Two checks that find no room count as one shortage if they are less than this far apart.
+const SHORTAGE_GAP_MS: u64 = 20_000;
 
 /// True if the peer with this status leads and reports that node `own` cannot catch up from the log.
 pub fn is_offer(status: &NodeStatus, own: NodeId) -> bool {
@@ -26,6 +31,8 @@ pub fn is_offer(status: &NodeStatus, own: NodeId) -> bool {
 #[derive(Default)]
 pub struct OfferWatch {
     consecutive_offers: u32,
+    /// The times of the first and the last of the recent checks that found no room.
+    short_ms: Option<(u64, u64)>,
 }
 
 impl OfferWatch {
@@ -43,6 +50,35 @@ impl OfferWatch {
         let has_unexpected_store = |node: &NodeId| view.peers.get(&node.0).is_some_and(|peer| peer.strange);
         offers.retain(|node| self.consecutive_offers >= 2 && !has_unexpected_store(node));
         offers
+    }
+
+    /// Decides whether the replica `own` has room for a resync from the source that has answered with `begun`. `size` is
+    /// that of its own contents, if it is known yet.
+    pub fn check_room<D: Disk, M: Meta>(
+        &mut self,
+        own: &Source<'_, D, M>,
+        size: Option<Size>,
+        begun: &Begun,
+    ) -> Result<OldState, ResyncError> {
+        // An empty store has nothing to lose.
+        if own.lineage.history() == 0 {
+            return Ok(OldState::Keep);
+        }
+        let unreadable = |error: StoreError| ResyncError::Reported(chain(&error));
+        let room = Room {
+            space: own.store.space().map_err(unreadable)?,
+            reserve: own.reserve,
+            own: size.unwrap_or_default(),
+            kept: kept_size_during_redo(own.store).map_err(unreadable)?,
+            source: size_of_source(begun),
+        };
+        let is_recent = |(_, last_ms): &(u64, u64)| own.now_ms < last_ms + SHORTAGE_GAP_MS;
+        let since_ms = self
+            .short_ms
+            .filter(is_recent)
+            .map_or(own.now_ms, |(first_ms, _)| first_ms);
+        self.short_ms = room.require_room_to_keep().is_err().then_some((since_ms, own.now_ms));
+        room.decide(own.now_ms.saturating_sub(since_ms))
     }
 }
 

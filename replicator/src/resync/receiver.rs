@@ -10,9 +10,11 @@
 //!
 //! After any interruption it begins another pass, which transfers only what still differs.
 
-use super::{Failure, ResyncError, ancestry, begin_request};
+use super::room::RESERVE_SHARE_TO_REMOVE;
+use super::{Failure, OldState, ResyncError, Room, ancestry, begin_request, size_of_source};
 use crate::NodeId;
 use crate::integrity::Trust;
+use crate::node::disk_health::FULL_PATIENCE_MS;
 use crate::node::lineage_files::stored_relations;
 use crate::node::span;
 use crate::raft::fingerprints::Fingerprints;
@@ -23,22 +25,21 @@ use holdfast_proto::copy::{
 };
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::internal::make_room_for_resync;
+use holdfast_storage::internal::kept_by;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::resync::{Blocks, Joint, Origin, Piece, Target, Wanted, is_copied};
 use holdfast_storage::store::entry_hashes;
+use holdfast_storage::store::size::Size;
 use holdfast_storage::types::{Ino, LogIndex, Term};
 use std::collections::VecDeque;
 use std::ops::Range;
 
 const RETRY_MS: u64 = 1_000;
 /// The interval at which a full disk is checked for free space.
-const ROOM_EVERY_MS: u64 = 30_000;
-/// While the disk stays full, the pause before the next pass doubles up to this limit. Such a pass can only remove
-/// obsolete files, and it costs the source time too.
+const ROOM_EVERY_MS: u64 = 5_000;
+/// While the disk stays full, the pause before the next pass doubles up to this limit. Such a pass only shows whether
+/// the source has shrunk, and it costs the source time too.
 const ROOM_PAUSE_MS_MAX: u64 = 600_000;
-/// Removing files needs the reserve divided by this number as free space, for the changes to the metadata.
-const RESERVE_SHARE_TO_REMOVE: u64 = 8;
 /// The most blocks in one request, which bounds what is in flight.
 const BLOCKS_AT_ONCE: u64 = 64 << 10;
 /// No valid index or term comes near this.
@@ -101,6 +102,8 @@ pub struct Receiver<D: Disk> {
     state: State,
     /// How long to wait before the next pass if the disk is full.
     room_pause_ms: u64,
+    /// How long the resync has waited since the disk last had room.
+    short_for_ms: u64,
     progress: Vec<Progress>,
 }
 
@@ -116,6 +119,7 @@ struct Pass {
     source: NodeId,
     session: u64,
     history: u64,
+    source_size: Option<Size>,
     /// The piece that was received last.
     piece: Option<Piece>,
     /// The key at which the current or next request for this piece's keys begins. It is `None` if no more keys of the
@@ -159,6 +163,7 @@ impl Pass {
 /// Why a pass cannot continue.
 enum Stop {
     Retry(ResyncError),
+    NoRoom,
     /// The local disk has failed.
     Fatal(StoreError),
 }
@@ -167,6 +172,7 @@ impl From<StoreError> for Stop {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Garbled { .. } => Self::Retry(ResyncError::Reported(error.to_string())),
+            StoreError::NoRoom => Self::NoRoom,
             error => Self::Fatal(error),
         }
     }
@@ -186,7 +192,8 @@ impl<D: Disk> Receiver<D> {
             reserve,
             peers: Vec::new(),
             state: State::Idle,
-            room_pause_ms: ROOM_EVERY_MS,
+            room_pause_ms: FULL_PATIENCE_MS,
+            short_for_ms: 0,
             progress: Vec::new(),
         }
     }
@@ -204,6 +211,7 @@ impl<D: Disk> Receiver<D> {
             State::Asking { peer, mut refusals } => match self.begin(target, peer, event) {
                 Ok(begun) => Ok(self.begin_pass(peer, &begun)),
                 Err(Stop::Fatal(error)) => Err(error),
+                Err(Stop::NoRoom) => self.on_full_disk(target, None),
                 // One peer's refusal, or its unsuitable data, must not keep the other from being asked.
                 Err(Stop::Retry(error)) => {
                     refusals.push(Failure { node: peer, error });
@@ -219,7 +227,13 @@ impl<D: Disk> Receiver<D> {
                 Err(Stop::Fatal(error)) => Err(error),
                 Err(Stop::Retry(error)) => {
                     target.settled();
-                    Ok(self.interrupt(pass.source, error))
+                    let node = pass.source;
+                    self.progress.push(Progress::Interrupted(vec![Failure { node, error }]));
+                    Ok(Action::Wait(RETRY_MS))
+                }
+                Err(Stop::NoRoom) => {
+                    target.settled();
+                    self.on_full_disk(target, pass.source_size)
                 }
             },
         }
@@ -283,6 +297,7 @@ impl<D: Disk> Receiver<D> {
             source,
             session,
             history: begun.history,
+            source_size: size_of_source(begun),
             piece: None,
             keys_from: None,
             hashes_from: None,
@@ -293,26 +308,39 @@ impl<D: Disk> Receiver<D> {
         Action::NextPiece(PiecesRequest { session })
     }
 
-    /// Reports why a pass has stopped, and returns the wait before the next attempt.
-    fn interrupt(&mut self, source: NodeId, error: ResyncError) -> Action {
-        let is_full = matches!(error, ResyncError::DiskFull { .. });
-        let node = if is_full { self.id } else { source };
+    /// Handles a pass that has stopped for lack of room. It gives the kept state up if [`Room`] allows that. Otherwise
+    /// it reports how much room is missing, and waits.
+    fn on_full_disk(&mut self, target: &Target<D, impl Meta>, source: Option<Size>) -> Result<Action, StoreError> {
+        let room = Room {
+            space: target.space()?,
+            reserve: self.reserve,
+            own: target.size()?,
+            kept: target.kept_size()?,
+            source,
+        };
+        // Without a kept state there is nothing to give up, however long the disk has been full.
+        let short_for_ms = kept_by(target).map_or(0, |_| self.short_for_ms);
+        let error = match room.decide(short_for_ms) {
+            Ok(OldState::Keep) => return Ok(Action::Wait(RETRY_MS)),
+            Ok(OldState::GiveUp) => return target.give_up_kept_state().map(|()| Action::Wait(RETRY_MS)),
+            Err(error) => error,
+        };
+        let node = self.id;
         self.progress.push(Progress::Interrupted(vec![Failure { node, error }]));
-        if !is_full {
-            return Action::Wait(RETRY_MS);
-        }
         let left_ms = self.room_pause_ms;
         self.room_pause_ms = (2 * left_ms).min(ROOM_PAUSE_MS_MAX);
         self.state = State::WaitingForRoom { left_ms };
-        Action::Wait(ROOM_EVERY_MS)
+        Ok(Action::Wait(ROOM_EVERY_MS))
     }
 
     /// Begins the next pass if the disk has room again or the pause is over. Otherwise it keeps waiting.
     fn check_for_room(&mut self, target: &Target<D, impl Meta>, left_ms: u64) -> Result<Action, StoreError> {
         let left_ms = left_ms.saturating_sub(ROOM_EVERY_MS);
+        self.short_for_ms += ROOM_EVERY_MS;
         // If the free space is unknown, the next pass reports why.
         if has_room(target, self.reserve).unwrap_or(true) {
-            self.room_pause_ms = ROOM_EVERY_MS;
+            self.room_pause_ms = FULL_PATIENCE_MS;
+            self.short_for_ms = 0;
         } else if left_ms > 0 {
             self.state = State::WaitingForRoom { left_ms };
             return Ok(Action::Wait(ROOM_EVERY_MS));
@@ -353,7 +381,7 @@ impl<D: Disk> Receiver<D> {
                 if pass.has_skipped {
                     // The skipped blocks need another pass. It follows at once if the files that this pass has removed
                     // made room.
-                    return self.require_room(target, self.reserve).map(|()| None);
+                    return require_room(target, self.reserve).map(|()| None);
                 }
                 target.source_hashes.clear();
                 return Ok(Some(pass.ask_for_hashes(Bytes::from_static(entry_hashes::PREFIX))));
@@ -404,7 +432,9 @@ impl<D: Disk> Receiver<D> {
         let next = answer.more.then_some(answer.next);
         require(next.as_ref().is_none_or(|next| *next > from))?;
         let to = next.as_ref().unwrap_or(&piece.to);
-        self.require_room(target, self.reserve / RESERVE_SHARE_TO_REMOVE)?;
+        // Removing obsolete files makes room only if no state keeps them.
+        let share = kept_by(target).map_or(RESERVE_SHARE_TO_REMOVE, |_| 1);
+        require_room(target, self.reserve / share)?;
         let pairs: Vec<(Bytes, Bytes)> = answer.pairs.into_iter().map(|pair| (pair.key, pair.value)).collect();
         let is_inside = |key: &Bytes| *key >= from && (to.is_empty() || key < to) && is_copied(key);
         let are_sorted = pairs.windows(2).all(|two| two[0].0 < two[1].0);
@@ -428,7 +458,7 @@ impl<D: Disk> Receiver<D> {
     ) -> Result<(), Stop> {
         let (sums, rest) = answer.sums.as_chunks::<16>();
         require(rest.is_empty() && pass.missing.take(answer.ino, answer.first, sums.len() as u64))?;
-        make_room_for_resync(target)?;
+        require_room(target, self.reserve / RESERVE_SHARE_TO_REMOVE)?;
         target.put(&Blocks {
             ino: Ino(answer.ino),
             first: answer.first,
@@ -457,21 +487,14 @@ impl<D: Disk> Receiver<D> {
             before_tip: ended.before_tip.as_ref().map(span::decode),
         }))
     }
+}
 
-    /// Interrupts the pass unless more than `keep_free` bytes are free.
-    fn require_room(&self, target: &Target<D, impl Meta>, keep_free: u64) -> Result<(), Stop> {
-        if has_room(target, keep_free)? {
-            return Ok(());
-        }
-        let free = target.space()?.free;
-        let reserve = self.reserve;
-        Err(Stop::Retry(ResyncError::DiskFull { free, reserve }))
-    }
+/// Interrupts the pass unless more than `keep_free` bytes are free.
+fn require_room<D: Disk>(target: &Target<D, impl Meta>, keep_free: u64) -> Result<(), Stop> {
+    has_room(target, keep_free)?.then_some(()).ok_or(Stop::NoRoom)
 }
 
 fn has_room<D: Disk>(target: &Target<D, impl Meta>, keep_free: u64) -> Result<bool, StoreError> {
-    // If space is short, drop the state that was kept from before the resync, instead of making the resync wait.
-    make_room_for_resync(target)?;
     Ok(target.space()?.above(keep_free) > 0)
 }
 

@@ -86,6 +86,8 @@ pub struct Source<'a, D: Disk, M: Meta> {
     pub kept: &'a Kept,
     pub store: &'a Store<D, M>,
     pub log: &'a LogReader<D>,
+    /// The bytes that stay free on the disk.
+    pub reserve: u64,
     /// True if this is the only replica left after a forced recovery, and it waits for its first peer.
     pub is_recovering: bool,
     /// Entries up to this one may have been applied before the node started.
@@ -103,6 +105,7 @@ impl<D: Disk, M: Meta> Shared<D, M> {
             kept: &self.kept,
             store: &self.store,
             log: &self.log,
+            reserve: self.log_bytes,
             is_recovering: self.awaits_first_peer(),
             last_before: self.last_before,
             now_ms,

@@ -4,11 +4,12 @@ use crate::NodeId;
 use crate::error::ReplicaError;
 use crate::node::view::View;
 use crate::resync::begin::begin_receiving;
-use crate::resync::{EndStep, Ending, ResyncError, Session, Source, begin_request, finish};
+use crate::resync::{EndStep, Ending, OldState, ResyncError, Room, Session, Source, begin_request, finish};
 use crate::runtime::clock::boottime_ms;
 use crate::runtime::handle::Handle;
 use crate::runtime::own_store;
 use crate::runtime::start::Options;
+use holdfast_storage::disk::Disk as _;
 use holdfast_storage::disk::lock::StoreLock;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::StoreError;
@@ -139,6 +140,16 @@ impl Receiver {
         Ok(is_copying(&disk)? && !is_recovery_begun(&disk)?)
     }
 
+    /// Returns how much room is missing if the disk is too full for `open`, which can be repeated later.
+    pub fn lack_of_room(options: &Options) -> Option<ResyncError> {
+        let room = Room {
+            space: own_store::open_disk(options).ok()?.space().ok()?,
+            reserve: options.log_bytes,
+            ..Room::default()
+        };
+        room.require_room_to_keep().err()
+    }
+
     /// Locks and opens the store, and marks it as being resynced.
     ///
     /// `has_valid_checksums` is `Handle::is_sound` of the replica that ran on the store. If the checksums must be
@@ -146,6 +157,7 @@ impl Receiver {
     pub fn open(
         options: &Options,
         has_valid_checksums: bool,
+        old_state: OldState,
         report_progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Self, ReplicaError> {
         let lock = own_store::lock(options)?;
@@ -163,7 +175,7 @@ impl Receiver {
                 store,
                 &identity,
                 own,
-                options.log_bytes,
+                (old_state == OldState::Keep).then_some(options.log_bytes),
                 has_valid_checksums,
                 report_progress,
             )?,

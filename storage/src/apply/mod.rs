@@ -7,6 +7,7 @@
 //! *Redo* is that replay of the log after a start. A *check* is an entry that asks each replica to hash a part of its
 //! state, so that the replicas can be compared.
 
+mod kept;
 mod large;
 mod redo;
 mod repair;

@@ -38,6 +38,8 @@ const SYNC_ONE_BY_ONE: usize = 64;
 pub(crate) trait Preserver: Send + Sync {
     /// These blocks of the file may be changed once this has succeeded.
     fn preserve(&self, ino: Ino, blocks: Range<u64>) -> Result<(), StoreError>;
+    /// The file may be removed once this has succeeded. It may be gone already.
+    fn preserve_file(&self, ino: Ino) -> Result<(), StoreError>;
 }
 
 /// What to do if an inode has no data file.
@@ -337,7 +339,9 @@ impl<D: Disk> DataFiles<D> {
     }
 
     pub fn remove(&self, ino: Ino) -> Result<(), StoreError> {
-        self.before_change(ino, 0..u64::MAX)?;
+        if let Some(preserver) = self.preserver.get() {
+            preserver.preserve_file(ino)?;
+        }
         self.open.remove(ino);
         let path = path(ino);
         match self.disk.remove(&path) {

@@ -208,6 +208,14 @@ impl Disk for SimDisk {
         })
     }
 
+    fn allocated(&self, path: &str) -> io::Result<u64> {
+        let state = self.alive(None)?;
+        match state.open_existing(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+            ino => Ok(state.live(ino?).allocated()),
+        }
+    }
+
     fn remove(&self, path: &str) -> io::Result<()> {
         self.change(None, |state| state.remove(path))
     }

@@ -76,6 +76,17 @@ impl StoreError {
         matches!(self, Self::Disk { source, .. } if is_unreadable(source))
     }
 
+    /// Returns true if the operation failed only for lack of disk space.
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        match self {
+            Self::NoRoom => true,
+            Self::Disk { source, .. } => {
+                matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+            }
+            _ => false,
+        }
+    }
+
     pub(crate) fn disk(what: &'static str, path: &str) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Disk { what, path, source }

@@ -37,7 +37,7 @@ pub(super) fn plan<D: Disk>(
     let Some(reserve) = reserve else { return Ok(()) };
     let is_empty = super::history(meta)? == 0;
     let has_lost_entries = recovered.last < stored_index(meta)?;
-    if is_empty || has_lost_entries || !kept::has_room(disk, reserve)? {
+    if is_empty || has_lost_entries {
         return Ok(());
     }
     let changed = last_change(&log.reader(), recovered.last);
@@ -66,7 +66,8 @@ pub(crate) enum Preparation {
     Failed,
 }
 
-/// Completes the kept state of a store that is marked as being resynced. It can be repeated after a crash.
+/// Completes the kept state of a store that is marked as being resynced. It can be repeated after a crash, or after it
+/// has failed on a full disk.
 pub(crate) fn prepare<D: Disk, M: Meta>(
     disk: &D,
     meta: M,
@@ -85,6 +86,12 @@ pub(crate) fn prepare<D: Disk, M: Meta>(
         Ok(None) => apply_and_copy(disk, meta, identity, &record),
         found => (meta, found.map(drop)),
     };
+    // The metadata database does not tell a full disk from other failures, so the free space decides too.
+    if let Err(error) = &copied
+        && (error.is_out_of_space() || !kept::has_room(disk, record.reserve)?)
+    {
+        return Err(StoreError::NoRoom);
+    }
     disk.sync_all()
         .map_err(StoreError::disk("syncing", "the store's file system"))?;
     forget_uncommitted(&meta, record.committed)?;

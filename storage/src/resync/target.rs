@@ -22,6 +22,7 @@ use crate::store::checkpoint;
 use crate::store::entry_hashes::EntryHashes;
 use crate::store::identity::{Identity, hex};
 use crate::store::kept::KeptState;
+use crate::store::size::Size;
 use crate::types::{BLOCK, Ino, LogIndex};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,8 +88,8 @@ impl<D: Disk, M: Meta> Target<D, M> {
         Self::begin_keeping(disk, meta, identity, sound, None, told)
     }
 
-    /// Works like `begin`. With a `reserve`, the store's current state is kept while more than that many bytes are free.
-    /// A state that an earlier attempt has kept is maintained in any case.
+    /// Works like `begin`. With a `reserve`, the store's current state is kept. A state that an earlier attempt has kept
+    /// is maintained in any case.
     pub(crate) fn begin_keeping(
         disk: D,
         meta: M,
@@ -203,6 +204,22 @@ impl<D: Disk, M: Meta> Target<D, M> {
         self.disk.space().map_err(failed)
     }
 
+    /// Measures the store's current contents, without the kept state.
+    pub fn size(&self) -> Result<Size, StoreError> {
+        Size::of(&self.meta, || true)
+    }
+
+    /// Returns the space that `give_up_kept_state` would free.
+    pub fn kept_size(&self) -> Result<Size, StoreError> {
+        self.kept.as_ref().map_or(Ok(Size::default()), |kept| kept.size())
+    }
+
+    /// Drops the state from before the resync. Call it only if the resync can then finish.
+    pub fn give_up_kept_state(&self) -> Result<(), StoreError> {
+        let why = "the resync can finish only in its space";
+        self.kept.as_ref().map_or(Ok(()), |kept| kept.give_up(why))
+    }
+
     /// Returns true if this store has the same keys and values in the piece as the source.
     pub fn has(&mut self, piece: &Piece) -> Result<bool, StoreError> {
         let mut hash = blake3::Hasher::new();
@@ -215,14 +232,37 @@ impl<D: Disk, M: Meta> Target<D, M> {
     }
 
     /// Replaces the keys from `from` (inclusive) to `to` (exclusive; empty means no limit) with the source's `pairs`.
-    /// Returns the blocks that must be fetched.
+    /// Returns the blocks that must be fetched. After `NoRoom`, the resync can continue with another pass.
     pub fn take(&mut self, from: &[u8], to: &[u8], pairs: Vec<(Bytes, Bytes)>) -> Result<Vec<Wanted>, StoreError> {
         // Validate the input before anything is changed.
         if let Some(ino) = pairs.iter().find_map(|(key, _)| beyond_all_files(key)) {
             return Err(StoreError::Garbled { ino, offset: u64::MAX });
         }
-        let mut theirs = pairs.into_iter().peekable();
         let mut step = Step::default();
+        let replaced = self.replace_keys(from, to, pairs, &mut step);
+        // The changes so far are stored even after a failure, because they describe what was done to the data files.
+        self.meta.write(step.changes)?;
+        replaced?;
+        if self.data.dirty_files() > DIRTY_FILES {
+            self.data.sync()?;
+        }
+        Ok(step.wanted)
+    }
+
+    fn replace_keys(
+        &mut self,
+        from: &[u8],
+        to: &[u8],
+        pairs: Vec<(Bytes, Bytes)>,
+        step: &mut Step,
+    ) -> Result<(), StoreError> {
+        // The source has no data of a file if the range covers all its checksums, and the source has sent none.
+        let with_data: BTreeSet<Ino> = pairs.iter().filter_map(|(key, _)| file_of_checksums(key)).collect();
+        let has_no_data = |ino: &Ino| {
+            let is_covered = *from <= *key::sums(*ino, 0) && (to.is_empty() || *key::sums(*ino, u64::MAX) < *to);
+            is_covered && !with_data.contains(ino)
+        };
+        let mut theirs = pairs.into_iter().peekable();
         let mut at = Some(Bytes::copy_from_slice(from));
         while let Some(from) = at {
             // Read the local keys in batches, because the source may have deleted far more keys in this range than it
@@ -237,23 +277,25 @@ impl<D: Disk, M: Meta> Target<D, M> {
             })?;
             for (key, value) in own {
                 while let Some((new, theirs)) = theirs.next_if(|(new, _)| *new < key) {
-                    self.put_key(new, theirs, None, &mut step)?;
+                    self.put_key(new, theirs, None, step)?;
                 }
                 match theirs.next_if(|(same, _)| *same == key) {
-                    Some((_, theirs)) => self.put_key(key, theirs, Some(&value), &mut step)?,
-                    None => self.remove_key(key, &mut step)?,
+                    Some((_, theirs)) => self.put_key(key, theirs, Some(&value), step)?,
+                    None => {
+                        // Remove the whole file before its groups are punched, so that the kept state needs no copy.
+                        if let Some(ino) = file_of_checksums(&key).filter(has_no_data) {
+                            self.data.remove(ino)?;
+                        }
+                        self.remove_key(key, step)?;
+                    }
                 }
             }
             self.meta.write(std::mem::take(&mut step.changes))?;
         }
         for (new, value) in theirs {
-            self.put_key(new, value, None, &mut step)?;
+            self.put_key(new, value, None, step)?;
         }
-        self.meta.write(step.changes)?;
-        if self.data.dirty_files() > DIRTY_FILES {
-            self.data.sync()?;
-        }
-        Ok(step.wanted)
+        Ok(())
     }
 
     fn put_key(&mut self, key: Bytes, value: Bytes, old: Option<&Bytes>, step: &mut Step) -> Result<(), StoreError> {
@@ -366,6 +408,11 @@ impl<D: Disk, M: Meta> Target<D, M> {
     pub fn settled(&mut self) {
         self.groups.clear();
     }
+}
+
+/// Returns the inode if the key is a checksum group.
+fn file_of_checksums(key: &[u8]) -> Option<Ino> {
+    key::owner(key).filter(|_| key.first() == Some(&key::kind::SUMS))
 }
 
 /// Returns the inode if the key is a checksum group that lies beyond the largest possible file.

@@ -11,6 +11,7 @@ pub mod entry_hashes;
 pub mod identity;
 pub(crate) mod kept;
 mod own_values;
+pub mod size;
 pub mod unverified;
 
 use crate::data::{self, DataFiles, blocks, sums};

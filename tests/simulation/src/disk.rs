@@ -325,6 +325,11 @@ impl Disk for FaultyDisk {
         })
     }
 
+    fn allocated(&self, path: &str) -> io::Result<u64> {
+        self.alive(None)?;
+        self.disk.allocated(path)
+    }
+
     fn remove(&self, path: &str) -> io::Result<()> {
         self.change(None, kind(path), || self.disk.remove(path))
     }

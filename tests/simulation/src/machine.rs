@@ -16,7 +16,7 @@ use holdfast_proto::control::{Members, NodeStatus};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::error::ReplicaError;
 use holdfast_replicator::integrity::{Damage, DigestWatch, Trust};
-use holdfast_replicator::resync::{OfferWatch, ResyncError};
+use holdfast_replicator::resync::{OfferWatch, OldState, ResyncError};
 use holdfast_storage::error::StoreError;
 use holdfast_storage::log::Geometry;
 use holdfast_storage::meta::sim::SimMeta;
@@ -249,6 +249,7 @@ impl Machine {
                 &self.meta,
                 self.geometry.total_bytes(),
                 false,
+                OldState::Keep,
             )?))
         } else {
             let mut config = timers::node_config(self.id, &self.timers, self.priority, random.next());

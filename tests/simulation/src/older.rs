@@ -47,5 +47,5 @@ pub(super) fn strip_introduction(theirs: &mut Introduction) {
 }
 
 pub(super) fn strip_begun(begun: &mut Begun) {
-    (begun.ancestry, begun.hashes, begun.has_quorum) = Default::default();
+    (begun.ancestry, begun.hashes, begun.has_quorum, begun.size) = Default::default();
 }

@@ -12,13 +12,15 @@ use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::BlockId;
 use holdfast_replicator::internal::begin_receiving;
 use holdfast_replicator::resync::{
-    self, Action, BlockAnswers, BlockStep, EndStep, Ending, Event, PieceAnswers, Receiver, ResyncError, Session,
+    self, Action, BlockAnswers, BlockStep, EndStep, Ending, Event, OldState, PieceAnswers, Receiver, ResyncError,
+    Session,
 };
 use holdfast_storage::data::sums::DAMAGED;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::resync::{self as store_resync, Joint, Target};
 use holdfast_storage::store::identity::Identity;
+use holdfast_storage::store::size::Size;
 use holdfast_storage::types::{Ino, LogIndex};
 use std::collections::BTreeSet;
 
@@ -48,11 +50,19 @@ struct Connection {
 }
 
 impl Receiving {
-    pub fn open(id: u64, disk: &FaultyDisk, meta: &SimMeta, reserve: u64, sound: bool) -> Result<Self, StoreError> {
+    pub fn open(
+        id: u64,
+        disk: &FaultyDisk,
+        meta: &SimMeta,
+        reserve: u64,
+        sound: bool,
+        old_state: OldState,
+    ) -> Result<Self, StoreError> {
         let identity = Identity::read(disk)?.expect("it is formatted");
         let mut receiver = Receiver::new(NodeId(id), disk.clone(), reserve);
         receiver.peers = (1..=3).filter(|peer| *peer != id).map(NodeId).collect();
         let store = (disk.clone(), meta.clone());
+        let reserve = (old_state == OldState::Keep).then_some(reserve);
         Ok(Self {
             target: begin_receiving(store, &identity, NodeId(id), reserve, sound, &mut |_, _| {})?,
             identity,
@@ -106,11 +116,12 @@ impl World {
         let (view, shared) = (own.node.view().clone(), own.shared.clone());
         let now_ms = machine.clock.at_ms(self.now_us);
         let asked = machine.memory.offers.look(&view, &shared.lineage, offers);
+        let mut watch = std::mem::take(&mut machine.memory.offers);
         let mut refusal = None;
         let agrees = |peer: NodeId| {
             let known = self.machines[id as usize - 1].membership();
             if known.is_some_and(|known| known.must_adopt_before_resync(peer)) {
-                return false;
+                return None;
             }
             let own = shared.as_source(&view, now_ms);
             let request = resync::offer_request(&own, &shared.given_up(&view));
@@ -119,11 +130,17 @@ impl World {
                 .status
                 .as_ref();
             let offer = offer.expect("it has made an offer");
-            refusal = begun.and_then(|(_, begun)| resync::agrees(&own, offer, &begun)).err();
-            refusal.is_none()
+            let agreed = begun.and_then(|(_, begun)| {
+                resync::agrees(&own, offer, &begun)?;
+                watch.check_room(&own, Size::of(&shared.store.meta, || true).ok(), &begun)
+            });
+            refusal = agreed.clone().err();
+            agreed.ok()
         };
-        if asked.into_iter().any(agrees) {
-            self.begin_receiving(id);
+        let agreed = asked.into_iter().find_map(agrees);
+        self.machines[id as usize - 1].memory.offers = watch;
+        if let Some(old_state) = agreed {
+            self.begin_receiving(id, old_state);
         }
         self.machines[id as usize - 1].memory.refusal = refusal;
     }
@@ -141,7 +158,8 @@ impl World {
         let session = source.begin(NodeId(id), request, is_divergent)?;
         // Each piece has only a few keys, so that even a small store takes many requests.
         let reader = store_resync::Source::with_pieces_of(replica.store.clone(), 1 + self.now_us as usize % 60);
-        let mut begun = resync::begun(&reader, &session).map_err(reported)?;
+        let size = Size::of(&replica.store.meta, || true).ok();
+        let mut begun = resync::begun(&reader, &session, size).map_err(reported)?;
         if self.lack_ancestry(id, peer) {
             super::older::strip_begun(&mut begun);
         }
@@ -158,7 +176,7 @@ impl World {
         Ok((connection, begun))
     }
 
-    fn begin_receiving(&mut self, id: u64) {
+    fn begin_receiving(&mut self, id: u64, old_state: OldState) {
         self.tell(&format!("n{id} stops to be resynced"));
         let given_up = self.replica(id).store.applied().0;
         let log = self.replica(id).shared.log.clone();
@@ -170,7 +188,14 @@ impl World {
         machine.given_up = if sound { given_up } else { 0 };
         machine.start += 1;
         let start = machine.start;
-        match Receiving::open(id, &machine.disk, &machine.meta, machine.geometry.total_bytes(), sound) {
+        match Receiving::open(
+            id,
+            &machine.disk,
+            &machine.meta,
+            machine.geometry.total_bytes(),
+            sound,
+            old_state,
+        ) {
             Ok(receiving) => {
                 machine.stored.clear();
                 machine.whole = false;

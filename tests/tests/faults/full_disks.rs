@@ -187,7 +187,8 @@ fn leave_free(disk: &Disk, name: &str, mib: u64) {
     rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, taken).unwrap();
 }
 
-/// The resync deletes outdated data on the standby, which frees the space for the new data.
+/// The resync deletes outdated data on the standby, which frees the space for the new data. The standby first waits
+/// for a minute, in case that it gets the room to keep that data.
 #[test]
 fn a_standby_that_comes_back_full_gets_its_copy() {
     let disks = Disks::ext4([700; 3]);
@@ -209,7 +210,8 @@ fn a_standby_that_comes_back_full_gets_its_copy() {
     put("new", 90);
     outrun_the_log(active.mnt());
     away.start().unwrap();
-    lab.wait_all_up_to_date(PATIENCE * 3)
+    wait_problem(&active, "resync-blocked", &["the resync needs at least"]);
+    lab.wait_all_up_to_date(seconds(60) + PATIENCE * 3)
         .unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(20)));
     wait_logged(&away, "holdfast", &["the resync is complete"]);
     assert_same(&lab);

@@ -7,8 +7,9 @@ pub(crate) mod fuzzing;
 mod offer;
 
 mod receive;
+mod size;
 mod source;
 
 pub(crate) use offer::Offers;
-pub(crate) use receive::{Outcome, receive};
+pub(crate) use receive::{Outcome, Start, receive};
 pub(crate) use source::ResyncService;

@@ -1,11 +1,12 @@
 //! Asks the peers that offer a resync whether they will serve it, before the running replica stops.
 
 use super::receive::begin;
+use super::size::SizeCache;
 use crate::local::LocalNode;
 use crate::peers::Peers;
 use crate::sync::lock;
 use holdfast_replicator::NodeId;
-use holdfast_replicator::resync::{Failure, OfferWatch, ResyncError, agrees, is_offer, offer_request};
+use holdfast_replicator::resync::{Failure, OfferWatch, OldState, ResyncError, agrees, is_offer, offer_request};
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -18,6 +19,7 @@ pub(crate) struct Offers {
     peers: Arc<Peers>,
     /// Why a resync that this node needs has not begun.
     refusal: Mutex<Option<Failure>>,
+    size: SizeCache,
 }
 
 impl Offers {
@@ -26,12 +28,17 @@ impl Offers {
             local,
             peers,
             refusal: Mutex::default(),
+            size: SizeCache::default(),
         }
     }
 
     fn set_refusal(&self, refusal: Option<Failure>) {
         let mut known = lock(&self.refusal);
-        if let Some(Failure { node, error }) = refusal.as_ref().filter(|_| *known != refusal) {
+        // The figures of a full disk change all the time, and are logged only once.
+        let is_full = |failure: &Failure| matches!(failure.error, ResyncError::DiskFull { .. });
+        let is_known =
+            *known == refusal || (known.as_ref().is_some_and(is_full) && refusal.as_ref().is_some_and(is_full));
+        if let Some(Failure { node, error }) = refusal.as_ref().filter(|_| !is_known) {
             tracing::info!(source = self.local.name_of(node.0), why = %error, "the resync cannot begin");
         }
         *known = refusal;
@@ -52,21 +59,21 @@ impl Offers {
         offers.map(|(id, _)| id).collect()
     }
 
-    /// Call this once a second. Returns true when this replica must stop to be resynced.
-    pub(crate) async fn is_agreed(&self, watch: &mut OfferWatch) -> bool {
+    /// Call this once a second. When this replica must stop to be resynced, it returns what happens to its state.
+    pub(crate) async fn agree(&self, watch: &mut OfferWatch) -> Option<OldState> {
         let offers = self.sources().into_iter().map(NodeId).collect();
         let mut refusal = None;
         for peer in watch.look(&self.local.view(), self.local.handle.lineage(), offers) {
-            match self.ask(peer).await {
-                Ok(()) => return true,
+            match self.ask(peer, watch).await {
+                Ok(old_state) => return Some(old_state),
                 Err(error) => refusal = Some(Failure { node: peer, error }),
             }
         }
         self.set_refusal(refusal);
-        false
+        None
     }
 
-    async fn ask(&self, peer: NodeId) -> Result<(), ResyncError> {
+    async fn ask(&self, peer: NodeId, watch: &mut OfferWatch) -> Result<OldState, ResyncError> {
         if self.peers.membership().must_adopt_before_resync(peer) {
             return Err(ResyncError::OtherMembership);
         }
@@ -85,6 +92,8 @@ impl Offers {
             .peers
             .last_status(&self.local.name_of(peer.0))
             .ok_or(ResyncError::NotActive)?;
-        self.local.handle.as_source(|own| agrees(own, &offer, &begun))
+        self.local.handle.as_source(|own| agrees(own, &offer, &begun))?;
+        let size = self.size.get(&self.local).await;
+        self.local.handle.as_source(|own| watch.check_room(own, size, &begun))
     }
 }

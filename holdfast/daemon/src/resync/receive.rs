@@ -17,7 +17,7 @@ use holdfast_proto::control::places_server::PlacesServer;
 use holdfast_proto::copy::copy_client::CopyClient;
 use holdfast_proto::copy::{BeginRequest, Begun, BlocksAnswer, Piece};
 use holdfast_replicator::internal::show_kept_state;
-use holdfast_replicator::resync::{Action, Event, Failure, Progress, Receiver, ResyncError};
+use holdfast_replicator::resync::{Action, Event, Failure, OldState, Progress, Receiver, ResyncError};
 use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::runtime::resync;
 use holdfast_replicator::runtime::resync_progress::Shown;
@@ -32,6 +32,25 @@ use tonic::{Status, Streaming};
 /// The timeout for each answer from the source.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
+/// The pause between two attempts to open a store on a full disk.
+const OPEN_EVERY: Duration = Duration::from_secs(5);
+
+/// How a resync begins.
+#[derive(Clone, Copy)]
+pub(crate) struct Start {
+    /// True if the store's checksums are certain to match its files.
+    pub(crate) is_intact: bool,
+    pub(crate) old_state: OldState,
+}
+
+impl Start {
+    /// The start for a store on which no replica has run in this process.
+    pub(crate) const COLD: Self = Self {
+        is_intact: false,
+        old_state: OldState::Keep,
+    };
+}
+
 pub(crate) enum Outcome {
     /// The store is complete and can be started.
     Complete,
@@ -39,13 +58,12 @@ pub(crate) enum Outcome {
     Stopped,
 }
 
-/// Receives a resync until the store is complete or the operator stops the daemon. `is_intact` is true if the store's
-/// checksums are certain to match its files.
+/// Receives a resync until the store is complete or the operator stops the daemon.
 pub(crate) async fn receive(
     live: Arc<Live>,
     monitor: Arc<Monitor>,
     options: Options,
-    is_intact: bool,
+    start: Start,
     stop: Stop,
 ) -> anyhow::Result<Outcome> {
     let config = Arc::new(live.current().config.clone());
@@ -80,7 +98,7 @@ pub(crate) async fn receive(
     tracing::info!("this node is being resynced");
     let mut work = {
         let (progress, runtime, stop) = (progress.clone(), Runtime::current(), stop.clone());
-        tokio::task::spawn_blocking(move || resync(&live, &peers, &options, is_intact, &progress, &stop, &runtime))
+        tokio::task::spawn_blocking(move || resync(&live, &peers, &options, start, &progress, &stop, &runtime))
     };
     let mut tick = tokio::time::interval(Duration::from_secs(1));
     let outcome = loop {
@@ -120,15 +138,25 @@ fn resync(
     live: &Live,
     peers: &Client,
     options: &Options,
-    is_intact: bool,
+    start: Start,
     shown: &Shown,
     stop: &Stop,
     runtime: &Runtime,
 ) -> anyhow::Result<Outcome> {
     let mut report_progress = |read, files| shown.update(|progress| progress.preparing = Some((read, files)));
-    let mut store = resync::Receiver::open(options, is_intact, &mut report_progress)?;
-    shown.update(|progress| progress.preparing = None);
     let own = NodeId(live.current().config.this as u64 + 1);
+    let mut store = loop {
+        let error = match resync::Receiver::open(options, start.is_intact, start.old_state, &mut report_progress) {
+            Ok(store) => break store,
+            Err(error) => resync::Receiver::lack_of_room(options).ok_or(error)?,
+        };
+        let failures = vec![Failure { node: own, error }];
+        show(shown, &live.current().config, Progress::Interrupted(failures));
+        if runtime.block_on(is_stopped_within(stop, OPEN_EVERY)) {
+            return Ok(Outcome::Stopped);
+        }
+    };
+    shown.update(|progress| progress.preparing = None);
     let mut receiver = Receiver::new(own, store.disk.clone(), options.log_bytes);
     let (mut connection, mut event) = (Connection::default(), Event::Ready);
     let joint = loop {
@@ -168,6 +196,10 @@ fn resync(
         "the resync has transferred all differences"
     );
     Ok(Outcome::Complete)
+}
+
+async fn is_stopped_within(stop: &Stop, pause: Duration) -> bool {
+    tokio::time::timeout(pause, stop.requested()).await.is_ok()
 }
 
 fn show(shown: &Shown, config: &Config, progress: Progress) {

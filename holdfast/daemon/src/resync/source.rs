@@ -1,6 +1,7 @@
 //! The `Copy` service, with which this node is the source of a resync. Its streams read the store on low-priority
 //! threads.
 
+use super::size::SizeCache;
 use crate::background;
 use crate::local::LocalNode;
 use crate::peers::calling_peer_id;
@@ -42,6 +43,7 @@ pub(crate) struct ResyncService {
     streams: Arc<Semaphore>,
     reader: Arc<Source<RealDisk, Rocks>>,
     pace: Arc<Mutex<Pace>>,
+    size: SizeCache,
 }
 
 type Answers<T> = ReceiverStream<Result<T, Status>>;
@@ -67,6 +69,7 @@ impl ResyncService {
             sessions: Arc::default(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             pace: Arc::default(),
+            size: SizeCache::default(),
         }
     }
 
@@ -163,13 +166,17 @@ impl Copy for ResyncService {
         let is_divergent = self.repairer.integrity.trust().divergent.node == Some(local.id());
         let session = (local.handle).as_source(|source| source.begin(receiver, &request, is_divergent));
         let session = session.map_err(refused)?;
+        let size = self.size.get(local).await;
         let begun = Begun {
             session: rand::rng().random(),
             source: local.node().name.clone(),
-            ..resync::begun(&self.reader, &session).map_err(|error| unreadable(&error))?
+            ..resync::begun(&self.reader, &session, size).map_err(|error| unreadable(&error))?
         };
         let (checkpoint, keys) = (begun.checkpoint, begun.keys);
-        tracing::info!(to = request.node, checkpoint, keys, "a resync from this node begins");
+        // A node that only answers an offer may decline, and then asks again every second.
+        if request.begun {
+            tracing::info!(to = request.node, checkpoint, keys, "a resync from this node begins");
+        }
         // A receiver that begins again has abandoned its earlier session.
         self.sessions().insert(receiver, (begun.session, session));
         Ok(Response::new(begun))

@@ -26,6 +26,10 @@ const LONG_STALL_FACTOR: u64 = 3;
 /// The extra time for a scan. It also visits recently removed keys, which takes seconds for ten million files.
 const SCAN_MS: u64 = 60_000;
 
+/// A disk may be full only for a moment, so a resync waits this long before it gives up a consistent state for its
+/// space.
+pub const FULL_PATIENCE_MS: u64 = 60_000;
+
 /// The kinds of work that count as a stall if they take too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
@@ -227,6 +231,12 @@ impl DiskHealth {
         } else {
             self.full_since.store(0, Ordering::Relaxed);
         }
+    }
+
+    /// Returns true if applying has waited for free space for `FULL_PATIENCE_MS`.
+    pub(crate) fn stays_full(&self) -> bool {
+        let since = self.full_since.load(Ordering::Relaxed);
+        since > 0 && self.running_ms() >= since + FULL_PATIENCE_MS
     }
 
     fn set_once(&self, since: &AtomicU64) {

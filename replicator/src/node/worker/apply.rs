@@ -8,7 +8,6 @@ use crate::write::apply_buffer::{LARGE, batch_bytes};
 use holdfast_storage::apply::{Applier, Committed};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::internal::make_room_for_redo;
 use holdfast_storage::log::effects;
 use holdfast_storage::log::{LogEntry, LogReader};
 use holdfast_storage::meta::Meta;
@@ -188,19 +187,22 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
     /// Applies one batch of the loaded entries. Returns false if the disk has no room for even one entry.
     fn apply_batch(&mut self, report: &mut dyn FnMut(Report), pause: &mut dyn FnMut()) -> Result<bool, StoreError> {
         let Shared { store, health, .. } = &*self.shared;
-        make_room_for_redo(store)?;
         // A metadata database that runs out of space has to be reopened, so applying stops well before that. If the
         // free space cannot be read, the next write reports what is wrong.
         let floor = self.shared.log_bytes / 4;
         let room = store.space().map_or(u64::MAX, |space| space.entries_to_apply(floor));
-        health.set_full(room == 0);
-        if room == 0 {
-            return Ok(false);
-        }
         let entries = self.loaded.make_contiguous();
         let count = batch_len_by_count(entries);
         let count = batch_len_by_zeros(&entries[..count]);
         let count = count.min(usize::try_from(room).unwrap_or(usize::MAX));
+        let is_full = count == 0 || !self.applier.set_aside_for(&entries[..count])?;
+        health.set_full(is_full);
+        if is_full {
+            if health.stays_full() {
+                self.applier.give_up_kept_state_if_that_suffices()?;
+            }
+            return Ok(false);
+        }
         let answer = |part| {
             // The result of a check is progress, so the timer for a stalled disk starts again.
             health.begin(Work::Apply);

@@ -1,5 +1,5 @@
 //! The blocks that were set aside for the kept state. Each inode has one sparse file with its blocks at their own
-//! offsets.
+//! offsets. For a deleted file, that is its former data file.
 //!
 //! There is no index: a block is set aside exactly if that file's data matches the kept checksum. A torn write
 //! therefore counts as no write. All I/O is direct, because the page cache may show data that a failed sync has lost.
@@ -61,6 +61,10 @@ impl<F: DiskFile> BlockFile<F> {
             file => Some(file.map_err(StoreError::disk("opening", &path))?),
         };
         Ok(Self { path, file })
+    }
+
+    pub(super) fn exists(&self) -> bool {
+        self.file.is_some()
     }
 
     fn read(&self, blocks: Range<u64>) -> Result<AlignedBuf, StoreError> {
@@ -145,8 +149,10 @@ pub(crate) fn substitute<D: Disk>(
         .chunks_exact_mut(BLOCK as usize)
         .zip(set_aside.chunks_exact(BLOCK as usize));
     for ((block, old), sum) in pairs.zip(expected) {
-        // Blocks of zeros are never set aside. They match here all the same, because a hole reads as zeros.
-        if sums::of(old) == *sum {
+        // Blocks of zeros are never set aside.
+        if sums::is_zeros(sum) {
+            block.fill(0);
+        } else if sums::of(old) == *sum {
             block.copy_from_slice(old);
         }
     }

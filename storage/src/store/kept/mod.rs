@@ -5,15 +5,16 @@
 //! database, and the blocks that were set aside. All its other blocks are still in the data files.
 //!
 //! 1. A block of the kept state is set aside, durably, before its data file is changed.
-//! 2. If that fails, or the disk comes close to its reserve, the state is dropped, durably, before the change.
+//! 2. If there is no room for that, the change fails with `NoRoom`, and the caller waits. Only the caller may give the
+//!    state up for its space. After any other failure the state is dropped, durably, before the change.
 //! 3. The state is dropped once a checkpoint has made the new state complete and durable.
 //! 4. Only an export reads the state, and only a forced recovery brings it back.
 //!
 //! `resync::keep` prepares the state, and `open::kept` uses it. It is unrelated to the kept versions of recordings.
 //!
-//! To *set aside* a block is to copy it to a second file of its inode (`blocks`). A *group* is 128 consecutive blocks
-//! whose checksums share one key, and a `Mask` has one bit for each of them (`data::sums`). The *reserve* is the free
-//! space that is kept for redo.
+//! To *set aside* a block is to copy it to a second file of its inode (`blocks`). A deleted data file becomes that second
+//! file without a copy. A *group* is 128 consecutive blocks whose checksums share one key, and a `Mask` has one bit for
+//! each of them (`data::sums`). The *reserve* is the free space that is kept for redo.
 
 pub(crate) mod blocks;
 mod record;
@@ -26,15 +27,16 @@ use crate::disk::{Disk, state_file};
 use crate::error::{StoreError, chain};
 use crate::meta::Meta;
 use crate::store::identity::Identity;
+use crate::store::size::Size;
 use crate::types::Ino;
 use blocks::BlockFile;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The state is dropped when the free space above the reserve falls to the reserve divided by this number.
-const MARGIN_SHARE: u64 = 4;
-/// The most groups for which `Contents::safe` is remembered.
+/// No block is set aside when the free space falls to the reserve divided by this number. Applying stops there too.
+const FLOOR_SHARE: u64 = 4;
+/// The most groups for which `Contents::safe` is remembered, and the most files in `Contents::moved`.
 const GROUPS_MAX: usize = 1 << 16;
 
 /// Keeps the state intact while the data files change.
@@ -50,13 +52,17 @@ struct Contents<M> {
     meta: M,
     /// For each group, the blocks that are known to need no further copy. This only saves reads.
     safe: HashMap<(Ino, u64), Mask>,
+    /// The data files that were set aside as a whole, and whose new names may not be durable yet.
+    moved: HashSet<Ino>,
+    /// The space that the blocks take that were set aside, if it was measured since their last change.
+    size: Option<Size>,
 }
 
-/// Returns true if the disk has enough free space to keep a state.
+/// Returns true if the disk has enough free space to add to a kept state.
 pub(crate) fn has_room<D: Disk>(disk: &D, reserve: u64) -> Result<bool, StoreError> {
     let space = disk.space();
     let space = space.map_err(StoreError::disk("reading the free space of", "the store's file system"))?;
-    Ok(space.above(reserve.saturating_add(reserve / MARGIN_SHARE)) > 0)
+    Ok(space.above(reserve / FLOOR_SHARE) > 0)
 }
 
 /// Removes the kept state, or whatever a crash has left of one. `meta` is the metadata database or its copy.
@@ -92,6 +98,8 @@ impl<D: Disk, M: Meta> KeptState<D, M> {
         let contents = Contents {
             meta: copy,
             safe: HashMap::new(),
+            moved: HashSet::new(),
+            size: None,
         };
         Ok(Some(Arc::new(Self {
             disk: disk.clone(),
@@ -109,9 +117,42 @@ impl<D: Disk, M: Meta> KeptState<D, M> {
         self.contents().is_some().then_some(self.record)
     }
 
-    /// Drops the state if the disk is close to its reserve. Call this regularly, because new data takes space too.
-    pub(crate) fn check_space(&self) -> Result<(), StoreError> {
-        self.do_or_drop(|_| self.require_room())
+    /// Returns the space that giving the state up would free.
+    pub(crate) fn size(&self) -> Result<Size, StoreError> {
+        let mut guard = self.contents();
+        let Some(contents) = guard.as_mut() else {
+            return Ok(Size::default());
+        };
+        if let Some(size) = contents.size {
+            return Ok(size);
+        }
+        let mut size = Size::default();
+        for path in blocks::list(&self.disk)?.into_iter().map(blocks::path) {
+            let bytes = self.disk.allocated(&path);
+            size.bytes += bytes.map_err(StoreError::disk("measuring", &path))?;
+            size.files += 1;
+        }
+        contents.size = Some(size);
+        Ok(size)
+    }
+
+    /// Drops the state although the new one is incomplete.
+    pub(crate) fn give_up(&self, why: &str) -> Result<(), StoreError> {
+        let mut guard = self.contents();
+        if let Some(contents) = guard.as_ref() {
+            tracing::warn!(
+                why,
+                "dropping the state from before the resync; this node has no consistent copy until the resync ends"
+            );
+            discard(&self.disk, &contents.meta)?;
+        }
+        *guard = None;
+        Ok(())
+    }
+
+    /// Does the part of `preserve_file` that needs space, and leaves the data file in place.
+    pub(crate) fn prepare_removal(&self, ino: Ino) -> Result<(), StoreError> {
+        self.do_or_drop(|contents| self.complete_copy(contents, ino).map(drop))
     }
 
     /// Sets aside these blocks of a group with a single sync, so that changing them one by one needs none.
@@ -134,8 +175,8 @@ impl<D: Disk, M: Meta> KeptState<D, M> {
         }
     }
 
-    /// Does `work` unless the state was dropped, and drops the state if that fails. An error means that the state
-    /// could not be dropped either, so the data files must not be changed.
+    /// Does `work` unless the state was dropped, and drops the state if the disk fails. After an error the data files
+    /// must not be changed: the disk is full, or the state could not be dropped either.
     fn do_or_drop(&self, work: impl FnOnce(&mut Contents<M>) -> Result<(), StoreError>) -> Result<(), StoreError> {
         let mut guard = self.contents();
         let Some(contents) = guard.as_mut() else {
@@ -144,13 +185,11 @@ impl<D: Disk, M: Meta> KeptState<D, M> {
         let Err(error) = work(contents) else {
             return Ok(());
         };
-        tracing::warn!(
-            why = chain(&error),
-            "dropping the state from before the resync; this node has no consistent copy until the resync ends"
-        );
-        discard(&self.disk, &contents.meta)?;
-        *guard = None;
-        Ok(())
+        if error.is_out_of_space() {
+            return Err(StoreError::NoRoom);
+        }
+        drop(guard);
+        self.give_up(&chain(&error))
     }
 
     fn require_room(&self) -> Result<(), StoreError> {
@@ -177,6 +216,7 @@ impl<D: Disk, M: Meta> KeptState<D, M> {
             let intact = BlockFile::open(&self.disk, data::path(ino))?.read_intact(group, &sums, needed)?;
             if intact.blocks != 0 {
                 self.require_room()?;
+                contents.size = None;
                 aside.add(&self.disk, &intact)?;
             }
         }
@@ -186,21 +226,69 @@ impl<D: Disk, M: Meta> KeptState<D, M> {
         contents.safe.insert((ino, group), safe | blocks);
         Ok(())
     }
+
+    /// Does what `set_aside` does for any range of a file's blocks.
+    fn set_range_aside(&self, contents: &mut Contents<M>, ino: Ino, blocks: Range<u64>) -> Result<(), StoreError> {
+        let mut from = blocks.start;
+        // Jump to the next block that has a kept checksum instead of visiting every group, because the range of a
+        // truncation extends to `u64::MAX`.
+        while from < blocks.end
+            && let Some(block) = sums::next(&contents.meta, ino, from)?.filter(|block| *block < blocks.end)
+        {
+            let (group, first) = (block / GROUP, block / GROUP * GROUP);
+            let inside = block - first..GROUP.min(blocks.end - first);
+            self.set_aside(contents, ino, group, sums::mask(inside))?;
+            from = first + GROUP;
+        }
+        Ok(())
+    }
+
+    /// Copies the remaining blocks of a data file if some are already set aside. Returns true if none are, and the kept
+    /// state needs the data file as a whole.
+    fn complete_copy(&self, contents: &mut Contents<M>, ino: Ino) -> Result<bool, StoreError> {
+        let is_needed = sums::next(&contents.meta, ino, 0)?.is_some();
+        if !is_needed || !BlockFile::open(&self.disk, data::path(ino))?.exists() {
+            return Ok(false);
+        }
+        if !BlockFile::open(&self.disk, blocks::path(ino))?.exists() {
+            return Ok(true);
+        }
+        self.set_range_aside(contents, ino, 0..u64::MAX).map(|()| false)
+    }
+
+    fn sync_moves(&self, contents: &mut Contents<M>) -> Result<(), StoreError> {
+        let synced = self.disk.sync_dir(blocks::FOLDER);
+        synced.map_err(StoreError::disk("syncing", blocks::FOLDER))?;
+        contents.moved.clear();
+        Ok(())
+    }
 }
 
 impl<D: Disk, M: Meta> Preserver for KeptState<D, M> {
     fn preserve(&self, ino: Ino, blocks: Range<u64>) -> Result<(), StoreError> {
         self.do_or_drop(|contents| {
-            let mut from = blocks.start;
-            // Jump to the next block that has a kept checksum instead of visiting every group, because the range of a
-            // truncation extends to `u64::MAX`.
-            while from < blocks.end
-                && let Some(block) = sums::next(&contents.meta, ino, from)?.filter(|block| *block < blocks.end)
-            {
-                let (group, first) = (block / GROUP, block / GROUP * GROUP);
-                let inside = block - first..GROUP.min(blocks.end - first);
-                self.set_aside(contents, ino, group, sums::mask(inside))?;
-                from = first + GROUP;
+            // A new data file is about to get the old one's name. A crash must not keep that and undo the move.
+            if contents.moved.contains(&ino) {
+                self.sync_moves(contents)?;
+            }
+            self.set_range_aside(contents, ino, blocks)
+        })
+    }
+
+    fn preserve_file(&self, ino: Ino) -> Result<(), StoreError> {
+        self.do_or_drop(|contents| {
+            if !self.complete_copy(contents, ino)? {
+                return Ok(());
+            }
+            // A rename is a hard link and the removal in one step. It needs no sync, because a crash leaves the file
+            // under one of its names, and a block counts under both.
+            let path = data::path(ino);
+            let moved = self.disk.rename(&path, &blocks::path(ino));
+            moved.map_err(StoreError::disk("renaming", &path))?;
+            contents.size = None;
+            contents.moved.insert(ino);
+            if contents.moved.len() >= GROUPS_MAX {
+                self.sync_moves(contents)?;
             }
             Ok(())
         })

@@ -150,7 +150,7 @@ impl World {
     }
 
     /// Runs until the active node's log no longer has this entry.
-    fn outrun(&mut self, index: u64) {
+    pub(super) fn outrun(&mut self, index: u64) {
         for _ in 0..300 {
             let active = self.expect_service(FAILOVER_US);
             if self.replica(active).core().first() > index + 1 {

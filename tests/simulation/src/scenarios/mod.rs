@@ -15,6 +15,7 @@ mod predictions;
 mod priorities;
 mod register;
 mod reverts;
+mod room;
 mod script;
 mod scrub;
 mod survivor;
@@ -123,4 +124,5 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     addresses::a_node_moves_itself_and_loses_its_store,
     predictions::why_if_predicts_the_outcome_with_any_links_cut,
     scrub::a_scrub_finds_a_corrupt_block_anywhere_in_a_file,
+    room::a_full_node_keeps_its_state_until_the_resync_can_finish,
 ];

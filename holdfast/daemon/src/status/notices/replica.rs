@@ -219,6 +219,11 @@ impl Notices<'_> {
             let name = sources.local.name_of(node.0);
             let what = format!("the resync that it needs cannot start: {name}: {error}");
             match error {
+                ResyncError::DiskFull { .. } => self.advise(
+                    Kind::ResyncBlocked,
+                    format!("the resync that it needs cannot start: {error}"),
+                    "The node keeps its older, consistent state, and resyncs automatically when it has room.",
+                ),
                 ResyncError::SourceLacksEntries | ResyncError::UnknownAncestry => {
                     self.raise(Kind::HistoryConflict, what)
                 }
