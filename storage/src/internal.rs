@@ -13,16 +13,18 @@ use crate::store::Store;
 use crate::store::identity::Identity;
 use crate::store::size::Size;
 
-/// Works like `Target::begin`. With a `reserve`, the store keeps its current state.
+/// Works like `Target::begin`. With a `reserve`, the store keeps its current state. `recorded_history`
+/// stands in for the history if the metadata database is corrupt.
 pub fn begin_resync<D: Disk, M: Meta>(
     disk: D,
     meta: M,
     identity: &Identity,
     sound: bool,
     reserve: Option<u64>,
+    recorded_history: u64,
     told: &mut dyn FnMut(u64, u64),
 ) -> Result<Target<D, M>, StoreError> {
-    Target::begin_keeping(disk, meta, identity, sound, reserve, told)
+    Target::begin_keeping(disk, meta, identity, sound, reserve, recorded_history, told)
 }
 
 /// Returns the record of the state that this resync keeps, if it keeps one.

@@ -23,6 +23,7 @@ mod recorded;
 mod store_beside;
 mod store_check;
 mod store_copy;
+mod store_corrupt_metadata;
 mod store_crash;
 mod store_damage;
 mod store_digest;

@@ -70,13 +70,16 @@ use anyhow::Context as _;
 use holdfast_config::Config;
 use holdfast_monitoring::Monitor;
 use holdfast_replicator::Replica;
+use holdfast_replicator::error::ReplicaError;
 use holdfast_replicator::internal::{lock_code, lock_stack};
 use holdfast_replicator::node::role::Role;
-use holdfast_replicator::resync::{OfferWatch, OldState};
+use holdfast_replicator::resync::OldState;
 use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_replicator::runtime::net::PROTOCOL;
 use holdfast_replicator::runtime::resync::Receiver;
 use holdfast_storage::RealStore;
+use holdfast_storage::error::chain;
+use holdfast_storage::meta::Meta as _;
 use live::Live;
 use options::options;
 use resync::{Outcome, Start};
@@ -153,7 +156,20 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             watchdog_feeder.get_or_insert_with(notify::WatchdogFeeder::start);
             continue;
         }
-        let replica = Replica::start(&options)?;
+        let replica = match Replica::start(&options) {
+            Err(error @ ReplicaError::Store(_)) if Receiver::history_to_repair(&options).is_some() => {
+                tracing::error!(
+                    error = chain(&error),
+                    "the metadata database is corrupt, so this node needs a resync"
+                );
+                pending_resync = Some(Start {
+                    history_to_repair: Receiver::history_to_repair(&options),
+                    ..Start::COLD
+                });
+                continue;
+            }
+            started => started?,
+        };
         drop(watchdog_feeder.take());
         if let Some(dropped) = dropped.take() {
             replica.handle.inherit_dropped(dropped);
@@ -173,14 +189,22 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             notify::send(notify::State::Stopping);
         }
         runtime.shutdown_timeout(RUNTIME_SHUTDOWN_WITHIN);
-        stop_replica(replica)?;
+        let stopped = stop_replica(replica);
+        // Corrupt metadata may fail the last checkpoint, which the resync does not need.
+        let is_corrupt = local.handle.store().meta.corruption().is_some();
+        if !(is_corrupt && matches!(ended, Ok(Ended::NeedsResync(_)))) {
+            stopped?;
+        }
         let Ended::NeedsResync(old_state) = ended? else {
             monitor.stop();
             tracing::info!("stopped; everything is on disk");
             return Ok(());
         };
-        let is_intact = local.handle.is_sound();
-        pending_resync = Some(Start { is_intact, old_state });
+        pending_resync = Some(Start {
+            is_intact: local.handle.is_sound(),
+            old_state,
+            history_to_repair: None,
+        });
         dropped = local.handle.dropped();
         drop(local);
         wait_until_store_is_released(&store)?;
@@ -223,7 +247,7 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
     let tasks = wiring::Tasks::start(&parts, &repairer, &replacements, &replica.reach);
     notify::ready(&local.config.timers);
     let mut watchdog = tokio::time::interval(std::time::Duration::from_secs(1));
-    let mut offers = OfferWatch::default();
+    let mut offers = resync::Watch::default();
     let ended = loop {
         tokio::select! {
             () = stop.requested() => break Ended::Stopped,
@@ -243,7 +267,7 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
     match ended {
         Ended::Stopped => tracing::info!("stopping"),
         Ended::NeedsResync(_) => {
-            tracing::info!("this node cannot catch up from the log; closing the store for a resync");
+            tracing::info!("this node cannot recover from the log; closing the store for a resync");
             if let Some(dropped) = local.handle.give_up_tail() {
                 tracing::warn!(
                     changes = dropped.changed.entries,

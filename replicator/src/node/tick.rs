@@ -131,6 +131,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
     fn update_disk_trouble(&mut self) {
         // The disk's clock counts ticks, so that a paused machine does not blame its disk.
         self.shared.health.tick(self.ticks * self.config.tick_ms);
+        if let Some(why) = self.shared.store.meta.corruption() {
+            self.shared.health.corrupt_metadata(why);
+        }
         let current = self.shared.health.trouble(self.config.disk_stall_ms);
         let previous = self.disk_trouble.as_ref().map(|trouble| &trouble.fault);
         // A fault is logged only when its kind changes.

@@ -2,6 +2,7 @@
 
 use crate::NodeId;
 use crate::integrity::Trust;
+use crate::node::lineage_files::recorded_history;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::internal::begin_resync;
@@ -24,13 +25,16 @@ pub fn begin_receiving<D: Disk, M: Meta>(
     has_valid_checksums: bool,
     report_progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Target<D, M>, StoreError> {
-    let is_divergent = Trust::load(&disk, history(&meta)?, own)?.divergent.node == Some(own);
+    let recorded = recorded_history(&disk)?;
+    let history = history(&meta).or_else(|error| meta.corruption().map(|_| recorded).ok_or(error))?;
+    let is_divergent = Trust::load(&disk, history, own)?.divergent.node == Some(own);
     begin_resync(
         disk,
         meta,
         identity,
         has_valid_checksums,
         reserve.filter(|_| !is_divergent),
+        recorded,
         report_progress,
     )
 }

@@ -53,6 +53,10 @@ pub enum ResyncError {
     SourceLacksEntries,
     #[error("it cannot show that it has all changes that this node has committed. This node's data is not overwritten")]
     UnknownAncestry,
+    #[error("its metadata database is corrupt, so the resync could not finish. This node's data is not overwritten")]
+    CorruptSource,
+    #[error("it is not healthy, and corrupt metadata is repaired only while both other nodes are")]
+    UnhealthyPeer,
 }
 
 /// Describes an amount of space that is missing.

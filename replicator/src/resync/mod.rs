@@ -21,6 +21,7 @@ mod error;
 mod finish;
 mod offer;
 mod receiver;
+mod repair;
 mod room;
 mod source;
 
@@ -31,5 +32,6 @@ pub use error::{Failure, ResyncError};
 pub use finish::finish;
 pub use offer::{OfferWatch, accepts, agrees, begin_request, is_offer, offer_request};
 pub use receiver::{Action, Event, Missing, Progress, Receiver};
+pub use repair::RepairWatch;
 pub use room::{OldState, Room, size_of_source};
 pub use source::{COMMITTED_WITHIN, EndStep, Ending, Session, Source, Unleased, given_up};

@@ -68,7 +68,10 @@ impl OfferWatch {
         let room = Room {
             space: own.store.space().map_err(unreadable)?,
             reserve: own.reserve,
-            own: size.unwrap_or_default(),
+            // Corrupt metadata cannot be measured, and mostly describes the same files as the source's.
+            own: size
+                .or_else(|| own.store.meta.corruption().and(size_of_source(begun)))
+                .unwrap_or_default(),
             kept: kept_size_during_redo(own.store).map_err(unreadable)?,
             source: size_of_source(begun),
         };
@@ -111,7 +114,10 @@ pub fn offer_request<D: Disk, M: Meta>(
 /// with `begun`. The source must have the same file system and all entries that this replica has committed, and must
 /// not have forked from its log.
 pub fn agrees<D: Disk, M: Meta>(own: &Source<'_, D, M>, offer: &NodeStatus, begun: &Begun) -> Result<(), ResyncError> {
-    let history = history(&own.store.meta).map_err(|error| ResyncError::Reported(chain(&error)))?;
+    let history = match own.store.meta.corruption() {
+        Some(_) => own.lineage.history(),
+        None => history(&own.store.meta).map_err(|error| ResyncError::Reported(chain(&error)))?,
+    };
     accepts(history, begun)?;
     let committed = own.ancestry()?;
     let relation = own.lineage.relation(offer.id);

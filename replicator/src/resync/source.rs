@@ -157,6 +157,10 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
         if is_divergent {
             return Err(ResyncError::DivergentSource);
         }
+        // A receiver that has no state to give up loses nothing by trying.
+        if self.store.meta.corruption().is_some() && !request.begun && request.log_end > 0 {
+            return Err(ResyncError::CorruptSource);
+        }
         if self.view.survivor.is_some() && !request.follows_survivor {
             return Err(ResyncError::OlderReceiver);
         }

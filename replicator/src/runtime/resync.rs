@@ -2,6 +2,7 @@
 
 use crate::NodeId;
 use crate::error::ReplicaError;
+use crate::node::lineage_files::{never_rejoins, recorded_history};
 use crate::node::view::View;
 use crate::resync::begin::begin_receiving;
 use crate::resync::{EndStep, Ending, OldState, ResyncError, Room, Session, Source, begin_request, finish};
@@ -140,6 +141,19 @@ impl Receiver {
         Ok(is_copying(&disk)? && !is_recovery_begun(&disk)?)
     }
 
+    /// Returns the store's history if its metadata database is corrupt, and a resync may repair that. A store on which
+    /// an operator must decide is left alone.
+    pub fn history_to_repair(options: &Options) -> Option<u64> {
+        Rocks::corruption_in(&options.store.join("meta"))?;
+        let disk = own_store::open_disk(options).ok()?;
+        let identity = Identity::read(&disk).ok()??;
+        identity.must_be(&options.cluster_id, &options.node).ok()?;
+        let needs_operator = never_rejoins(&disk, &identity).ok()? || is_recovery_begun(&disk).ok()?;
+        recorded_history(&disk)
+            .ok()
+            .filter(|history| *history != 0 && !needs_operator)
+    }
+
     /// Returns how much room is missing if the disk is too full for `open`, which can be repeated later.
     pub fn lack_of_room(options: &Options) -> Option<ResyncError> {
         let room = Room {
@@ -167,7 +181,7 @@ impl Receiver {
             why: "it is not formatted".into(),
         })?;
         identity.must_be(&options.cluster_id, &options.node)?;
-        let meta = Rocks::create(&options.store.join("meta"))?;
+        let meta = Rocks::create_for_resync(&options.store.join("meta"))?;
         let store = (disk.clone(), meta);
         let own = options.own().0;
         Ok(Self {

@@ -7,6 +7,7 @@ use crate::types::LogIndex;
 use bytes::Bytes;
 
 pub mod class;
+mod corruption;
 pub mod digest;
 pub mod key;
 pub mod record;
@@ -32,6 +33,12 @@ pub trait Meta: Send + Sync + 'static {
     fn write(&self, changes: Vec<Change>) -> Result<(), StoreError>;
     /// Makes all earlier writes durable.
     fn flush(&self) -> Result<(), StoreError>;
+    /// Returns the error that has shown this database to be corrupt. That outlasts a restart, until `reset`.
+    fn corruption(&self) -> Option<&str>;
+    /// Replaces the database with an empty one. The copy that `save_copy` has made stays.
+    fn reset(self) -> Result<Self, StoreError>
+    where
+        Self: Sized;
     /// Returns a read-only handle that keeps showing the current state, or `None` if that is not supported.
     fn frozen(&self) -> Option<Self>
     where

@@ -1,6 +1,7 @@
 //! The metadata database on RocksDB. Its write-ahead log is disabled, because after a crash Holdfast replays its own
 //! log from the published checkpoint.
 
+use super::corruption::Corruption;
 use super::{Change, Meta};
 use crate::disk::resources::{descriptor_limit, wait_for_descriptors};
 use crate::error::StoreError;
@@ -18,6 +19,7 @@ pub struct Rocks {
     unlogged: rocksdb::WriteOptions,
     /// The directory of the copy that [`Meta::save_copy`] makes.
     copy: PathBuf,
+    corruption: Arc<Corruption>,
 }
 
 /// The size of the cache for data blocks, indexes and filters. It bounds their memory, however many files there are.
@@ -27,13 +29,6 @@ const PIECE: usize = 4096;
 const LOG: usize = 4 << 20;
 /// The name of the copy's directory, inside the database's own.
 const COPY: &str = "kept";
-
-fn failed(what: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
-    move |source| StoreError::Meta {
-        what,
-        source: Box::new(source),
-    }
-}
 
 /// Repeats a failed read once file descriptors are free, so that a shortage of them is not mistaken for a faulty disk.
 fn retried<T>(mut read: impl FnMut() -> Result<T, rocksdb::Error>) -> Result<T, rocksdb::Error> {
@@ -53,6 +48,23 @@ impl Rocks {
         Self::open_or(folder, create)
     }
 
+    /// Works like `create`, but replaces a corrupt database that cannot be opened with an empty one. That one still
+    /// counts as corrupt, so only a resync may use it.
+    pub fn create_for_resync(folder: &Path) -> Result<Self, StoreError> {
+        match Self::create(folder) {
+            Err(_) if Self::corruption_in(folder).is_some() => {
+                Corruption::remove_database(folder)?;
+                Self::create(folder)
+            }
+            opened => opened,
+        }
+    }
+
+    /// Returns `Meta::corruption` of a database that is not open.
+    pub fn corruption_in(folder: &Path) -> Option<String> {
+        Corruption::load(folder).why().map(str::to_owned)
+    }
+
     /// Restricts the directory to its owner, because the file names in the database are as sensitive as file contents.
     pub fn close_to_others(folder: &Path) -> Result<(), StoreError> {
         std::fs::set_permissions(folder, Permissions::from_mode(0o700))
@@ -69,7 +81,18 @@ impl Rocks {
     fn open_or(folder: &Path, create: bool) -> Result<Self, StoreError> {
         let mut options = Self::options();
         options.create_if_missing(create);
-        Self::new(rocksdb::DB::open(&options, folder), folder, folder.join(COPY))
+        let corruption = Arc::new(Corruption::load(folder));
+        let opened = rocksdb::DB::open(&options, folder).inspect_err(|error| corruption.note(error));
+        Self::new(opened, folder, folder.join(COPY)).map(|rocks| Self { corruption, ..rocks })
+    }
+
+    /// Returns a function that turns an error of RocksDB into the store's, and records corruption.
+    fn failed(&self, what: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
+        move |source| {
+            self.corruption.note(&source);
+            let source = Box::new(source);
+            StoreError::Meta { what, source }
+        }
     }
 
     fn options() -> rocksdb::Options {
@@ -113,6 +136,7 @@ impl Rocks {
             db: Arc::new(db),
             unlogged,
             copy,
+            corruption: Arc::default(),
         })
     }
 }
@@ -123,7 +147,7 @@ impl Meta for Rocks {
             None => self.db.get_pinned(key),
             Some(as_of) => as_of.get_pinned(key),
         });
-        let value = value.map_err(failed("reading a key of"))?;
+        let value = value.map_err(self.failed("reading a key of"))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -150,12 +174,12 @@ impl Meta for Rocks {
             }
             iterator.status()
         });
-        scanned.map_err(failed("scanning"))
+        scanned.map_err(self.failed("scanning"))
     }
 
     fn count(&self) -> Result<u64, StoreError> {
         let told = self.db.property_int_value(rocksdb::properties::ESTIMATE_NUM_KEYS);
-        Ok(told.map_err(failed("counting the keys of"))?.unwrap_or(0))
+        Ok(told.map_err(self.failed("counting the keys of"))?.unwrap_or(0))
     }
 
     fn write(&self, changes: Vec<Change>) -> Result<(), StoreError> {
@@ -167,13 +191,28 @@ impl Meta for Rocks {
                 Change::DeleteRange(from, to) => batch.delete_range(from, to),
             }
         }
-        self.db.write_opt(batch, &self.unlogged).map_err(failed("writing to"))
+        self.db
+            .write_opt(batch, &self.unlogged)
+            .map_err(self.failed("writing to"))
     }
 
     fn flush(&self) -> Result<(), StoreError> {
         // Avoid failing for lack of file descriptors, because the database must be reopened after a failed flush.
         wait_for_descriptors();
-        self.db.flush().map_err(failed("flushing"))
+        self.db.flush().map_err(self.failed("flushing"))
+    }
+
+    fn corruption(&self) -> Option<&str> {
+        self.corruption.why()
+    }
+
+    fn reset(self) -> Result<Self, StoreError> {
+        let folder = self.db.path().to_owned();
+        drop(self);
+        // The record goes last, so that a crash never leaves a part of the old database without it.
+        Corruption::remove_database(&folder)?;
+        Corruption::remove_record(&folder)?;
+        Self::create(&folder)
     }
 
     fn frozen(&self) -> Option<Self> {
@@ -185,13 +224,14 @@ impl Meta for Rocks {
             db: Arc::clone(&self.db),
             unlogged: rocksdb::WriteOptions::default(),
             copy: self.copy.clone(),
+            corruption: self.corruption.clone(),
         })
     }
 
     /// The copy is a RocksDB checkpoint, which shares the database's files through hard links.
     fn save_copy(&self) -> Result<(), StoreError> {
-        let checkpoint = rocksdb::checkpoint::Checkpoint::new(&*self.db).map_err(failed("copying"))?;
-        checkpoint.create_checkpoint(&self.copy).map_err(failed("copying"))
+        let checkpoint = rocksdb::checkpoint::Checkpoint::new(&*self.db).map_err(self.failed("copying"))?;
+        checkpoint.create_checkpoint(&self.copy).map_err(self.failed("copying"))
     }
 
     fn open_copy(&self) -> Result<Option<Self>, StoreError> {

@@ -5,6 +5,7 @@ use super::{Change, Meta};
 use crate::error::StoreError;
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 type Map = BTreeMap<Bytes, Bytes>;
@@ -16,9 +17,25 @@ struct State {
     flushable: Vec<Map>,
     /// What [`Meta::save_copy`] has stored. The database shares it with the handles of the copy.
     copy: Arc<Mutex<Option<Map>>>,
+    /// The keys that cannot be read, and whether a read has met one of them.
+    corrupt: Range<Bytes>,
+    is_found_corrupt: bool,
 }
 
+const CORRUPTION: &str = "checksum mismatch";
+
 impl State {
+    fn verify(&mut self, key: &[u8]) -> Result<(), StoreError> {
+        if key < &self.corrupt.start[..] || key >= &self.corrupt.end[..] {
+            return Ok(());
+        }
+        self.is_found_corrupt = true;
+        Err(StoreError::Meta {
+            what: "reading",
+            source: CORRUPTION.into(),
+        })
+    }
+
     fn copy(&self) -> std::sync::MutexGuard<'_, Option<Map>> {
         self.copy.lock().expect("the simulation doesn't panic inside")
     }
@@ -47,6 +64,11 @@ impl SimMeta {
         Self(Arc::new(Mutex::new(state)))
     }
 
+    /// Makes every read of these keys fail, until the database is reset.
+    pub fn corrupt(&self, keys: Range<Bytes>) {
+        self.state().corrupt = keys;
+    }
+
     /// Simulates a crash. `pick` chooses how many of the unflushed batches survive.
     pub fn crash(&self, pick: u64) {
         let mut state = self.state();
@@ -58,17 +80,24 @@ impl SimMeta {
 
 impl Meta for SimMeta {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.state().now.get(key).cloned())
+        let mut state = self.state();
+        state.verify(key)?;
+        Ok(state.now.get(key).cloned())
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StoreError> {
-        let state = self.state();
+        let mut state = self.state();
+        let mut unreadable = None;
         for (key, value) in state.now.range(Bytes::copy_from_slice(from)..) {
-            if !key.starts_with(prefix) || !each(key, value) {
+            if !key.starts_with(prefix) {
+                break;
+            }
+            unreadable = state.corrupt.contains(key).then(|| key.clone());
+            if unreadable.is_some() || !each(key, value) {
                 break;
             }
         }
-        Ok(())
+        unreadable.map_or(Ok(()), |key| state.verify(&key))
     }
 
     fn count(&self) -> Result<u64, StoreError> {
@@ -104,6 +133,20 @@ impl Meta for SimMeta {
         Ok(())
     }
 
+    fn corruption(&self) -> Option<&str> {
+        self.state().is_found_corrupt.then_some(CORRUPTION)
+    }
+
+    fn reset(self) -> Result<Self, StoreError> {
+        let copy = self.state().copy.clone();
+        *self.state() = State {
+            flushable: vec![Map::new()],
+            copy,
+            ..State::default()
+        };
+        Ok(self)
+    }
+
     fn frozen(&self) -> Option<Self> {
         let frozen = Self::new();
         frozen.state().now = self.state().now.clone();
@@ -124,6 +167,7 @@ impl Meta for SimMeta {
                 flushable: vec![now.clone()],
                 now,
                 copy: state.copy.clone(),
+                ..State::default()
             })))
         }))
     }

@@ -94,14 +94,15 @@ pub(crate) fn prepare<D: Disk, M: Meta>(
     }
     disk.sync_all()
         .map_err(StoreError::disk("syncing", "the store's file system"))?;
-    forget_uncommitted(&meta, record.committed)?;
+    let forgotten = Ancestry::load(&meta).and_then(|ancestry| record_committed(&meta, ancestry, record.committed));
+    unless_corrupt(&meta, forgotten)?;
     if let Err(error) = copied {
         tracing::warn!(why = chain(&error), "the state from before the resync cannot be kept");
         kept::discard(disk, &meta)?;
         return Ok((meta, Preparation::Failed));
     }
     if record.changed_unix_s == 0 {
-        record.changed_unix_s = newest_change(&meta)?;
+        record.changed_unix_s = unless_corrupt(&meta, newest_change(&meta))?;
     }
     record.is_prepared = true;
     record.write(disk)?;
@@ -132,6 +133,11 @@ fn apply_and_copy<D: Disk, M: Meta>(
 }
 
 fn apply_all<D: Disk, M: Meta>(store: &Arc<Store<D, M>>, log: &Log<D>, record: &KeptRecord) -> Result<(), StoreError> {
+    let (applied, index) = (stored_index(&store.meta)?, store.applied());
+    if applied < index {
+        // The database could not be opened, and was replaced with an empty one.
+        return Err(StoreError::Gap { index, applied });
+    }
     reclaim::after_start(&store.data, &store.meta, &store.placements)?;
     store.unverified.load(store.data.disk())?;
     let redo = Redo {
@@ -147,10 +153,18 @@ fn apply_all<D: Disk, M: Meta>(store: &Arc<Store<D, M>>, log: &Log<D>, record: &
     store.meta.flush()
 }
 
-/// Cuts the ancestry back to the entries that are known to be committed. A source may lack the later ones, and would be
+/// Ignores the failure of a step that a corrupt database may prevent.
+pub(super) fn unless_corrupt<T: Default>(meta: &impl Meta, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
+    match outcome {
+        Err(StoreError::Meta { .. } | StoreError::Record(_)) if meta.corruption().is_some() => Ok(T::default()),
+        outcome => outcome,
+    }
+}
+
+/// Stores the ancestry of the entries that are known to be committed. A source may lack the later ones, and would be
 /// refused if they seemed to be committed here.
-fn forget_uncommitted(meta: &impl Meta, committed: LogIndex) -> Result<(), StoreError> {
-    let ancestry = Ancestry::load(meta)?.until(committed);
+pub(super) fn record_committed(meta: &impl Meta, ancestry: Ancestry, committed: LogIndex) -> Result<(), StoreError> {
+    let ancestry = ancestry.until(committed);
     let applied = Bytes::copy_from_slice(&committed.0.to_le_bytes());
     meta.write(vec![
         Change::Put(Bytes::from_static(key::APPLIED), applied),

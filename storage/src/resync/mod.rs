@@ -18,6 +18,7 @@
 //!
 //! Until the new state is consistent, the target can keep its previous one; see `store::kept`.
 
+mod corrupt;
 mod finish;
 pub(crate) mod keep;
 pub(crate) mod mark;

@@ -9,6 +9,7 @@ use crate::meta::{Change, Meta, key};
 use crate::types::{BLOCK, Ino};
 use crate::zeros;
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const GROUP_BYTES: u64 = GROUP * BLOCK;
@@ -16,12 +17,14 @@ const GROUP_BYTES: u64 = GROUP * BLOCK;
 const DEPTH: usize = 4;
 
 /// Replaces all stored checksums. `on_progress` receives the progress: the number of files read, and their total.
+///
+/// Returns the files that have no data, to which no checksum leads.
 pub(super) fn checksums<D: Disk, M: Meta>(
     disk: &D,
     files: &DataFiles<D>,
     meta: &M,
     on_progress: &mut dyn FnMut(u64, u64),
-) -> Result<(), StoreError> {
+) -> Result<BTreeSet<Ino>, StoreError> {
     tracing::info!("the store may contain an incomplete change; recomputing the checksums of all its files");
     meta.write(vec![Change::DeleteRange(
         Bytes::from_static(key::SUMS_START),
@@ -29,6 +32,7 @@ pub(super) fn checksums<D: Disk, M: Meta>(
     )])?;
     let inos = files.list()?;
     let total = inos.len() as u64;
+    let mut empty = BTreeSet::new();
     for (ino, read) in inos.into_iter().zip(0..) {
         on_progress(read, total);
         let path = data::path(ino);
@@ -40,8 +44,11 @@ pub(super) fn checksums<D: Disk, M: Meta>(
         };
         let file = disk.open(&path, how).map_err(StoreError::disk("opening", &path))?;
         of_file(disk, &Arc::new(file), ino, meta)?;
+        if sums::next(meta, ino, 0)?.is_none() {
+            empty.insert(ino);
+        }
     }
-    Ok(())
+    Ok(empty)
 }
 
 fn of_file<D: Disk>(disk: &D, file: &Arc<D::File>, ino: Ino, meta: &impl Meta) -> Result<(), StoreError> {

@@ -4,16 +4,16 @@
 //!
 //! The header of `resync` describes the procedure. A *group* is the checksums of 128 blocks (`data::sums`).
 
-use super::keep::{self, Preparation};
+use super::keep::{self, Preparation, unless_corrupt};
 use super::mark::{self, GivenUp, Origin, Voted};
 use super::source::{Blocks, has_bytes};
-use super::{BLOCKS_MAX, PIECE_KEYS, Piece, hash_pair, history, rebuild, walk};
+use super::{BLOCKS_MAX, PIECE_KEYS, Piece, corrupt, hash_pair, history, rebuild, walk};
 use crate::data::DataFiles;
 use crate::data::sums::{self, GROUP, GROUP_MAX, Group, Mask};
 use crate::disk::{Disk, Space};
 use crate::error::StoreError;
 use crate::log::bypass::{Bypasses, reclaim};
-use crate::log::{Extent, Log};
+use crate::log::{Extent, Log, Recovered};
 use crate::meta::digest;
 use crate::meta::key;
 use crate::meta::{Change, Meta, stored_index};
@@ -61,8 +61,8 @@ pub struct Target<D: Disk, M: Meta> {
     /// blocks whose checksums share one metadata key.
     groups: BTreeMap<(Ino, u64), Group>,
     /// The files that lost a whole group of blocks and have no inode here. This happens if the source deletes a file
-    /// after its data was transferred, but before its inode was. `finish` removes the data files of those that still
-    /// have no inode.
+    /// after its data was transferred, but before its inode was. The files in which a rebuild of the checksums found no
+    /// data are here too. `finish` removes the data files of those that still have no inode.
     pub(super) emptied: BTreeSet<Ino>,
     pub counts: Counts,
     /// The ancestry of the last source, which `finish` stores.
@@ -85,52 +85,33 @@ impl<D: Disk, M: Meta> Target<D, M> {
         sound: bool,
         told: &mut dyn FnMut(u64, u64),
     ) -> Result<Self, StoreError> {
-        Self::begin_keeping(disk, meta, identity, sound, None, told)
+        Self::begin_keeping(disk, meta, identity, sound, None, 0, told)
     }
 
     /// Works like `begin`. With a `reserve`, the store's current state is kept. A state that an earlier attempt has kept
     /// is maintained in any case.
+    ///
+    /// A corrupt metadata database is replaced. `recorded_history` is the store's history if that database has lost it.
     pub(crate) fn begin_keeping(
         disk: D,
         meta: M,
         identity: &Identity,
         sound: bool,
         reserve: Option<u64>,
+        recorded_history: u64,
         told: &mut dyn FnMut(u64, u64),
     ) -> Result<Self, StoreError> {
         let again = mark::is_copying(&disk)?;
         let voted = if again {
             mark::read(&disk)?
         } else {
-            let published = checkpoint::published(&disk)?;
-            let (log, recovered) = Log::open_to(disk.clone(), identity.store, published, Extent::Recent)?;
-            let voted = Voted {
-                term: recovered.hard_state.term,
-                vote: recovered.hard_state.vote,
-                history: Some(history(&meta)?),
-                given_up: GivenUp {
-                    store: hex(&identity.store),
-                    last: (recovered.last_term, recovered.last),
-                },
-                reached: LogIndex::ZERO,
-            };
-            // The resync discards the log, so from now on the ancestry must record which entries were committed here.
-            let applied = stored_index(&meta)?;
-            let committed = recovered.hard_state.commit.min(recovered.last).max(applied);
-            let mut ancestry = Ancestry::resume(&meta)?;
-            ancestry.begin_if_empty(&log.reader(), applied);
-            let ancestry = ancestry.with_committed(&log.reader(), committed)?;
-            let hashes = EntryHashes::default();
-            hashes.load(&meta, &log.reader(), published)?;
-            hashes.save(&meta, published, committed)?;
-            meta.write(vec![ancestry.change(), Ancestry::maintained_at(applied)])?;
-            meta.flush()?;
-            keep::plan(&disk, &meta, identity, (&log, &recovered), committed, reserve)?;
-            // After a crash here the store opens as before, and applies the entries that the ancestry already names.
-            mark::write(&disk, &voted)?;
-            voted
+            mark_store(&disk, &meta, identity, reserve, recorded_history)?
         };
-        let (meta, preparation) = keep::prepare(&disk, meta, identity)?;
+        let (mut meta, preparation) = keep::prepare(&disk, meta, identity)?;
+        let is_corrupt = meta.corruption().is_some();
+        if is_corrupt {
+            meta = corrupt::replace(&disk, meta, identity)?;
+        }
         let data = DataFiles::new(disk.clone());
         let mut kept = None;
         if let Preparation::Ready(record) = preparation {
@@ -140,8 +121,9 @@ impl<D: Disk, M: Meta> Target<D, M> {
             data.preserve_with(kept.clone());
         }
         meta.write(vec![digest::forget()])?;
-        if again || !sound || matches!(preparation, Preparation::Failed) {
-            rebuild::checksums(&disk, &data, &meta, told)?;
+        let mut emptied = BTreeSet::new();
+        if again || !sound || is_corrupt || matches!(preparation, Preparation::Failed) {
+            emptied = rebuild::checksums(&disk, &data, &meta, told)?;
         } else {
             // The resync discards the log, so remove the bypassed blocks of entries that were never applied.
             reclaim::after_start(&data, &meta, &Bypasses::default())?;
@@ -153,7 +135,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
             voted,
             kept,
             groups: BTreeMap::new(),
-            emptied: BTreeSet::new(),
+            emptied,
             counts: Counts::default(),
             source_ancestry: Ancestry::default(),
             source_hashes: Vec::new(),
@@ -408,6 +390,58 @@ impl<D: Disk, M: Meta> Target<D, M> {
     pub fn settled(&mut self) {
         self.groups.clear();
     }
+}
+
+/// Records what the store must still know after its log is discarded, and marks it as being resynced.
+fn mark_store<D: Disk>(
+    disk: &D,
+    meta: &impl Meta,
+    identity: &Identity,
+    reserve: Option<u64>,
+    recorded_history: u64,
+) -> Result<Voted, StoreError> {
+    let published = checkpoint::published(disk)?;
+    let (log, recovered) = Log::open_to(disk.clone(), identity.store, published, Extent::Recent)?;
+    let own_history = match unless_corrupt(meta, history(meta))? {
+        0 if meta.corruption().is_some() => recorded_history,
+        history => history,
+    };
+    let voted = Voted {
+        term: recovered.hard_state.term,
+        vote: recovered.hard_state.vote,
+        history: Some(own_history),
+        given_up: GivenUp {
+            store: hex(&identity.store),
+            last: (recovered.last_term, recovered.last),
+        },
+        reached: LogIndex::ZERO,
+    };
+    let planned = save_ancestry(meta, &log, &recovered, published)
+        .and_then(|committed| keep::plan(disk, meta, identity, (&log, &recovered), committed, reserve));
+    unless_corrupt(meta, planned)?;
+    // After a crash here the store opens as before, and applies the entries that the ancestry already names.
+    mark::write(disk, &voted)?;
+    Ok(voted)
+}
+
+/// Extends the stored ancestry by the log's committed entries, and returns the last of them.
+fn save_ancestry<D: Disk>(
+    meta: &impl Meta,
+    log: &Log<D>,
+    recovered: &Recovered,
+    published: LogIndex,
+) -> Result<LogIndex, StoreError> {
+    let applied = stored_index(meta)?;
+    let committed = recovered.hard_state.commit.min(recovered.last).max(applied);
+    let mut ancestry = Ancestry::resume(meta)?;
+    ancestry.begin_if_empty(&log.reader(), applied);
+    let ancestry = ancestry.with_committed(&log.reader(), committed)?;
+    let hashes = EntryHashes::default();
+    hashes.load(meta, &log.reader(), published)?;
+    hashes.save(meta, published, committed)?;
+    meta.write(vec![ancestry.change(), Ancestry::maintained_at(applied)])?;
+    meta.flush()?;
+    Ok(committed)
 }
 
 /// Returns the inode if the key is a checksum group.

@@ -177,11 +177,24 @@ fn an_active_node_that_cannot_read_its_disk_gives_the_role_away() {
     wait_problem(&second, "disk-error", &[second.name()]);
 }
 
+/// Overwrites the table files of a node's metadata database with zeros.
+fn corrupt_metadata(node: &Node) {
+    for entry in fs::read_dir(node.files().store().join("meta")).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|it| it == "sst") {
+            let table = File::options().write(true).open(path).unwrap();
+            let zeros = vec![0; table.metadata().unwrap().len() as usize];
+            table.write_all_at(&zeros, 0).unwrap();
+        }
+    }
+}
+
+/// After the restart the database does not even open.
 #[test]
-fn a_scrub_that_cannot_read_the_metadata_fails_and_is_reported() {
+fn corrupt_metadata_outlasts_a_restart_and_is_repaired_once_both_peers_are_healthy() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
-    let standby = lab.others(active.name())[0];
+    let (standby, third) = (lab.others(active.name())[0], lab.others(active.name())[1]);
     for number in 0..300 {
         write(active.mnt().join(format!("file{number}")), "x")
             .within(PATIENCE)
@@ -193,17 +206,20 @@ fn a_scrub_that_cannot_read_the_metadata_fails_and_is_reported() {
     stop(standby);
     standby.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
-    for entry in fs::read_dir(standby.files().store().join("meta")).unwrap() {
-        let path = entry.unwrap().path();
-        if path.extension().is_some_and(|it| it == "sst") {
-            let table = File::options().write(true).open(path).unwrap();
-            let zeros = vec![0; table.metadata().unwrap().len() as usize];
-            table.write_all_at(&zeros, 0).unwrap();
-        }
-    }
+    stop(third);
+    corrupt_metadata(standby);
     let scrub = standby.exec_within(&["holdfast", "scrub"], PATIENCE).unwrap();
     assert!(!scrub.status.success(), "{scrub:?}");
-    wait_problem(standby, "scrub-failed", &["!", "reading the store failed"]);
+    wait_problem(standby, "disk-error", &["metadata database is corrupt", third.name()]);
+    standby.kill().unwrap();
+    standby.start().unwrap();
+    wait_problem(standby, "resync-blocked", &["not healthy"]);
+
+    third.start().unwrap();
+    lab.wait_all_up_to_date(PATIENCE * 3).unwrap();
+    let scrub = standby.exec_within(&["holdfast", "scrub"], PATIENCE).unwrap();
+    assert!(scrub.status.success(), "{scrub:?}");
+    assert_same(&lab);
 }
 
 /// A PBX that starts a direct read when the file `read` appears. While that read waits for the disk, the PBX can be

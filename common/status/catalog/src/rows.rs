@@ -265,8 +265,9 @@ catalog! {
         }
     }
     DiskError, DISK_ERROR = "disk-error", Data, Alarm {
-        text: "A read failed. An active node hands over.",
-        advice: "Fix the disk, run `holdfast check` and restart `holdfast`.",
+        text: "A read failed, or the metadata is corrupt. An active node hands over.",
+        advice: "Fix the disk, run `holdfast check` and restart `holdfast`. Corrupt metadata is repaired automatically \
+            while both other nodes are healthy.",
         findings: {
             DiskUnreadable = 20: Failed, SECOND, [EndsPin, OfReplica], "its disk cannot be read";
         }
@@ -307,7 +308,7 @@ catalog! {
     }
     ScrubFailed, SCRUB_FAILED = "scrub-failed", Data, Alarm {
         text: "The disk or the metadata database is damaged.",
-        advice: "Check the disk. For corrupt metadata, [resync the node](operations.md#resync-a-node).",
+        advice: "Check the disk. Corrupt metadata is repaired automatically while both other nodes are healthy.",
     }
     StoreChanged, STORE_CHANGED = "store-changed", Data, Alarm {
         text: "A node returned with a different store.",

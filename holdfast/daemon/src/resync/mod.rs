@@ -10,6 +10,6 @@ mod receive;
 mod size;
 mod source;
 
-pub(crate) use offer::Offers;
+pub(crate) use offer::{Offers, Watch};
 pub(crate) use receive::{Outcome, Start, receive};
 pub(crate) use source::ResyncService;

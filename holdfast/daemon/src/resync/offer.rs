@@ -1,18 +1,30 @@
-//! Asks the peers that offer a resync whether they will serve it, before the running replica stops.
+//! Asks a peer whether it will serve a resync, before the running replica stops. The peer has offered the resync, or
+//! this node needs it to repair its metadata.
 
 use super::receive::begin;
 use super::size::SizeCache;
 use crate::local::LocalNode;
 use crate::peers::Peers;
 use crate::sync::lock;
+use holdfast_proto::control::NodeStatus;
 use holdfast_replicator::NodeId;
-use holdfast_replicator::resync::{Failure, OfferWatch, OldState, ResyncError, agrees, is_offer, offer_request};
+use holdfast_replicator::resync::{
+    Failure, OfferWatch, OldState, RepairWatch, ResyncError, agrees, is_offer, offer_request,
+};
+use holdfast_storage::meta::Meta as _;
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
 
 /// The timeout is short because the loop that waits for the answer also handles SIGTERM and systemd's watchdog.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// What `Offers::agree` remembers from one call to the next.
+#[derive(Default)]
+pub(crate) struct Watch {
+    offers: OfferWatch,
+    repair: RepairWatch,
+}
 
 pub(crate) struct Offers {
     local: Arc<LocalNode>,
@@ -60,11 +72,24 @@ impl Offers {
     }
 
     /// Call this once a second. When this replica must stop to be resynced, it returns what happens to its state.
-    pub(crate) async fn agree(&self, watch: &mut OfferWatch) -> Option<OldState> {
+    pub(crate) async fn agree(&self, watch: &mut Watch) -> Option<OldState> {
+        let lineage = self.local.handle.lineage();
         let offers = self.sources().into_iter().map(NodeId).collect();
+        let mut sources = watch.offers.look(&self.local.view(), lineage, offers);
         let mut refusal = None;
-        for peer in watch.look(&self.local.view(), self.local.handle.lineage(), offers) {
-            match self.ask(peer, watch).await {
+        let mut is_repair = false;
+        if self.local.handle.store().meta.corruption().is_some() && lineage.outlived().is_none() {
+            match watch.repair.look(lineage.history(), &self.peer_statuses()) {
+                Ok(Some(active)) => {
+                    sources = vec![active];
+                    is_repair = true;
+                }
+                Ok(None) => {}
+                Err(failure) => refusal = Some(failure),
+            }
+        }
+        for peer in sources {
+            match self.ask(peer, is_repair, &mut watch.offers).await {
                 Ok(old_state) => return Some(old_state),
                 Err(error) => refusal = Some(Failure { node: peer, error }),
             }
@@ -73,12 +98,22 @@ impl Offers {
         None
     }
 
-    async fn ask(&self, peer: NodeId, watch: &mut OfferWatch) -> Result<OldState, ResyncError> {
+    fn peer_statuses(&self) -> Vec<(NodeId, Option<NodeStatus>)> {
+        let nodes = (1..).map(NodeId).zip(&self.local.config.cluster.nodes);
+        let peers = nodes.filter(|(id, _)| *id != self.local.id());
+        peers
+            .map(|(id, node)| (id, self.peers.last_status(&node.name)))
+            .collect()
+    }
+
+    async fn ask(&self, peer: NodeId, is_repair: bool, watch: &mut OfferWatch) -> Result<OldState, ResyncError> {
         if self.peers.membership().must_adopt_before_resync(peer) {
             return Err(ResyncError::OtherMembership);
         }
         let given_up = self.local.handle.given_up();
-        let request = self.local.handle.as_source(|own| offer_request(own, &given_up))?;
+        let mut request = self.local.handle.as_source(|own| offer_request(own, &given_up))?;
+        // A source sees no need to resync a node that keeps up with the log, unless that node says that it has begun.
+        request.begun = is_repair;
         let (_, begun) = begin(
             &self.peers.client,
             &self.local.config,

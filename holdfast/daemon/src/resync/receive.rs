@@ -10,14 +10,15 @@ use anyhow::Context as _;
 use holdfast_config::Config;
 use holdfast_fuse_mount::Mounted;
 use holdfast_monitoring::Monitor;
-use holdfast_proto::control::ClusterStatusRequest;
 use holdfast_proto::control::agent_server::AgentServer;
+use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::control_server::{Control as _, ControlServer};
 use holdfast_proto::control::places_server::PlacesServer;
+use holdfast_proto::control::{ClusterStatusRequest, NodeStatusRequest};
 use holdfast_proto::copy::copy_client::CopyClient;
 use holdfast_proto::copy::{BeginRequest, Begun, BlocksAnswer, Piece};
 use holdfast_replicator::internal::show_kept_state;
-use holdfast_replicator::resync::{Action, Event, Failure, OldState, Progress, Receiver, ResyncError};
+use holdfast_replicator::resync::{Action, Event, Failure, OldState, Progress, Receiver, RepairWatch, ResyncError};
 use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::runtime::resync;
 use holdfast_replicator::runtime::resync_progress::Shown;
@@ -32,6 +33,8 @@ use tonic::{Status, Streaming};
 /// The timeout for each answer from the source.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
+/// The timeout for a peer's status.
+const STATUS_WITHIN: Duration = Duration::from_secs(2);
 /// The pause between two attempts to open a store on a full disk.
 const OPEN_EVERY: Duration = Duration::from_secs(5);
 
@@ -41,6 +44,9 @@ pub(crate) struct Start {
     /// True if the store's checksums are certain to match its files.
     pub(crate) is_intact: bool,
     pub(crate) old_state: OldState,
+    /// The history of a store whose corrupt metadata keeps the replica from starting. The resync then waits until both
+    /// peers are healthy.
+    pub(crate) history_to_repair: Option<u64>,
 }
 
 impl Start {
@@ -48,6 +54,7 @@ impl Start {
     pub(crate) const COLD: Self = Self {
         is_intact: false,
         old_state: OldState::Keep,
+        history_to_repair: None,
     };
 }
 
@@ -145,10 +152,20 @@ fn resync(
 ) -> anyhow::Result<Outcome> {
     let mut report_progress = |read, files| shown.update(|progress| progress.preparing = Some((read, files)));
     let own = NodeId(live.current().config.this as u64 + 1);
+    if let Some(history) = start.history_to_repair
+        && !runtime.block_on(wait_for_healthy_peers(live, peers, history, shown, stop))
+    {
+        return Ok(Outcome::Stopped);
+    }
     let mut store = loop {
         let error = match resync::Receiver::open(options, start.is_intact, start.old_state, &mut report_progress) {
             Ok(store) => break store,
-            Err(error) => resync::Receiver::lack_of_room(options).ok_or(error)?,
+            Err(error) => {
+                if shown.get().trouble.is_none() {
+                    tracing::warn!(error = holdfast_storage::error::chain(&error), "cannot open the store");
+                }
+                resync::Receiver::lack_of_room(options).ok_or(error)?
+            }
         };
         let failures = vec![Failure { node: own, error }];
         show(shown, &live.current().config, Progress::Interrupted(failures));
@@ -196,6 +213,29 @@ fn resync(
         "the resync has transferred all differences"
     );
     Ok(Outcome::Complete)
+}
+
+/// Waits until corrupt metadata may be repaired. Returns false if the operator stops the daemon first.
+async fn wait_for_healthy_peers(live: &Live, peers: &Client, history: u64, shown: &Shown, stop: &Stop) -> bool {
+    let mut watch = RepairWatch::default();
+    loop {
+        let current = live.current();
+        let mut statuses = Vec::new();
+        for (id, node) in (1..).map(NodeId).zip(&current.config.cluster.nodes) {
+            if node.name != current.own().name {
+                let request = |to| async { ControlClient::new(to).get_node_status(NodeStatusRequest {}).await };
+                statuses.push((id, peers.call(&node.name, STATUS_WITHIN, request).await.ok()));
+            }
+        }
+        match watch.look(history, &statuses) {
+            Ok(Some(_)) => return true,
+            Ok(None) => {}
+            Err(failure) => show(shown, &current.config, Progress::Interrupted(vec![failure])),
+        }
+        if is_stopped_within(stop, Duration::from_secs(1)).await {
+            return false;
+        }
+    }
 }
 
 async fn is_stopped_within(stop: &Stop, pause: Duration) -> bool {

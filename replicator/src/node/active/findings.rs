@@ -121,7 +121,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Fault::Stalled | Fault::Mute => Finding::DiskStalled,
             Fault::Slow(_) => Finding::SlowDisk,
             Fault::Full => Finding::DiskFull,
-            Fault::Unreadable(_) => Finding::DiskUnreadable,
+            Fault::Unreadable(_) | Fault::CorruptMetadata(_) => Finding::DiskUnreadable,
             Fault::Mending => Finding::DiskRecovering,
         });
         let is_late = self

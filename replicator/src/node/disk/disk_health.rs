@@ -68,6 +68,8 @@ pub struct DiskHealth {
     failed: AtomicBool,
     /// The error and the time of the first failed read.
     unreadable: OnceLock<(String, u64)>,
+    /// The error that has shown the metadata database to be corrupt, and when this process learned of it.
+    corrupt: OnceLock<(String, u64)>,
 }
 
 /// A disk fault and its duration.
@@ -89,6 +91,8 @@ pub enum Fault {
     Full,
     /// A read has failed. This fault lasts until the daemon restarts.
     Unreadable(String),
+    /// The metadata database is corrupt. This fault lasts until a resync.
+    CorruptMetadata(String),
     /// The disk has recovered recently and is not trusted yet.
     Mending,
 }
@@ -103,6 +107,7 @@ impl fmt::Display for Fault {
                 "its disk is slow: {percent} % of the time is spent in writes that take more than {SLOW:?} each"
             ),
             Self::Unreadable(why) => write!(out, "its disk cannot be read: {why}"),
+            Self::CorruptMetadata(why) => write!(out, "its metadata database is corrupt: {why}"),
             Self::Full => write!(
                 out,
                 "its disk is full; changes are not applied until there is free space"
@@ -269,6 +274,10 @@ impl DiskHealth {
         let _ = self.unreadable.set((why, self.running_ms()));
     }
 
+    pub(crate) fn corrupt_metadata(&self, why: &str) {
+        self.corrupt.get_or_init(|| (why.to_owned(), self.running_ms()));
+    }
+
     /// Returns the start time of the oldest overdue read. A program that waits for it cannot be stopped.
     pub(crate) fn overdue_read_since(&self, stall_ms: u64) -> Option<u64> {
         let now = self.running_ms();
@@ -313,7 +322,10 @@ impl DiskHealth {
             (began > 0).then(|| since(began, Fault::Full))
         };
         let overdue_read = || self.overdue_read_since(stall_ms).map(|began| since(began, Fault::Mute));
-        unreadable()
+        let corrupt = self.corrupt.get();
+        corrupt
+            .map(|(why, at)| since(*at, Fault::CorruptMetadata(why.clone())))
+            .or_else(unreadable)
             .or_else(full)
             .or_else(stalled)
             .or_else(overdue_read)

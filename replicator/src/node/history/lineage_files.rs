@@ -88,6 +88,11 @@ pub fn record_confirmation<D: Disk, M: Meta>(
     write(opened.store.data.disk(), CONFIRMED, confirmation)
 }
 
+/// Returns the history of a store without reading its metadata, or 0 if none is recorded.
+pub(crate) fn recorded_history(disk: &impl Disk) -> Result<u64, StoreError> {
+    Ok(read::<Service>(disk, SERVICE)?.unwrap_or_default().history)
+}
+
 /// Reads the relations of a store that is not open, by the peers' Raft ids.
 pub(crate) fn stored_relations(disk: &impl Disk, store_id: &str) -> Result<BTreeMap<u64, PeerRecord>, StoreError> {
     let stored = read::<StoredRelations>(disk, RELATIONS)?.filter(|stored| stored.store == print(store_id));

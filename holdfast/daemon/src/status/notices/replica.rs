@@ -76,6 +76,11 @@ impl Notices<'_> {
                     Kind::DiskError,
                     "Check the disk (kernel log, `smartctl`). This node is ready again after a restart of holdfast.",
                 ),
+                Fault::CorruptMetadata(_) => (
+                    Kind::DiskError,
+                    "A resync repairs this automatically while both other nodes are healthy. Check the disk (kernel \
+                     log, `smartctl`). If two nodes are corrupt, follow \"Resync a node\" in docs/operations.md on one.",
+                ),
                 Fault::Full => (
                     Kind::DiskFull,
                     "Enlarge the store's volume or remove other data from it (`df`, `df -i`). The node resumes \
@@ -91,7 +96,17 @@ impl Notices<'_> {
                      automatically if both standbys are ready.",
                 ),
             };
-            let notice = self.advise(id, trouble.fault.to_string(), advice);
+            let what = match self.sources.offers.refusal() {
+                Some(Failure {
+                    node,
+                    error: ResyncError::UnhealthyPeer,
+                }) => {
+                    let name = self.sources.local.name_of(node.0);
+                    format!("{}; its repair waits for {name}, which is not healthy", trouble.fault)
+                }
+                _ => trouble.fault.to_string(),
+            };
+            let notice = self.advise(id, what, advice);
             notice.since_unix_ms = unix_ms().saturating_sub(trouble.for_ms);
             notice.serious = trouble.fault != Fault::Mending;
         }
@@ -215,7 +230,10 @@ impl Notices<'_> {
                 self.advise(Kind::ResyncBlocked, what, advice).subject = name;
             }
         }
-        if let Some(Failure { node, error }) = sources.offers.refusal() {
+        // The notice about the corrupt metadata names an unhealthy peer.
+        if let Some(Failure { node, error }) = sources.offers.refusal()
+            && error != ResyncError::UnhealthyPeer
+        {
             let name = sources.local.name_of(node.0);
             let what = format!("the resync that it needs cannot start: {name}: {error}");
             match error {

@@ -1,0 +1,69 @@
+//! The file `meta/corrupt`, which records that RocksDB has found corruption in its own files.
+//!
+//! Corruption shows only when the damaged part is read. Without this record, a restarted node would seem healthy.
+
+use crate::disk::real::RealDisk;
+use crate::disk::{Disk as _, state_file};
+use crate::error::{StoreError, chain};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+const FILE: &str = "corrupt";
+
+/// What is known about corruption in one database. The default records nothing, which suits a read-only handle.
+#[derive(Default)]
+pub(super) struct Corruption {
+    folder: Option<PathBuf>,
+    why: OnceLock<String>,
+}
+
+fn open(folder: &Path) -> Result<RealDisk, StoreError> {
+    RealDisk::open(folder).map_err(StoreError::disk("opening", "meta"))
+}
+
+impl Corruption {
+    pub(super) fn load(folder: &Path) -> Self {
+        let path = folder.join(FILE);
+        let why = OnceLock::new();
+        if path.exists() {
+            let text = std::fs::read_to_string(&path).unwrap_or_else(|error| error.to_string());
+            why.get_or_init(|| text.trim_end().to_owned());
+        }
+        let folder = Some(folder.to_owned());
+        Self { folder, why }
+    }
+
+    pub(super) fn why(&self) -> Option<&str> {
+        self.why.get().map(String::as_str)
+    }
+
+    /// Records the error if it is the first that shows corruption.
+    pub(super) fn note(&self, error: &rocksdb::Error) {
+        let Some(folder) = &self.folder else { return };
+        if error.kind() != rocksdb::ErrorKind::Corruption || self.why.set(error.to_string()).is_err() {
+            return;
+        }
+        let written = open(folder).and_then(|disk| state_file::write_plain(&disk, FILE, &format!("{error}\n")));
+        if let Err(error) = written {
+            tracing::error!(
+                error = chain(&error),
+                "cannot record that the metadata database is corrupt"
+            );
+        }
+    }
+
+    /// Durably removes the files of a closed database. The record and the directory of the copy stay.
+    pub(super) fn remove_database(folder: &Path) -> Result<(), StoreError> {
+        let disk = open(folder)?;
+        for name in disk.list("").map_err(StoreError::disk("listing", "meta"))? {
+            if name != FILE && !folder.join(&name).is_dir() {
+                disk.remove(&name).map_err(StoreError::disk("emptying", "meta"))?;
+            }
+        }
+        disk.sync_dir("").map_err(StoreError::disk("syncing", "meta"))
+    }
+
+    pub(super) fn remove_record(folder: &Path) -> Result<(), StoreError> {
+        state_file::remove(&open(folder)?, FILE)
+    }
+}
