@@ -61,6 +61,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         let view = self.peer_view(peer);
         view.succeeds = handshake.succeeds.into();
+        view.has_greeted = true;
         view.has_data = handshake.history != 0 || handshake.tip.is_some();
         // An older release names its store only here.
         self.shared.lineage.hear_store(&Report {

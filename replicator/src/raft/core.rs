@@ -318,6 +318,8 @@ pub struct Core<O: OldEntries> {
     pub data_elsewhere: bool,
     /// True while this store is empty and no connected peer has the data.
     pub(crate) may_found: bool,
+    /// True until both peers have shown an empty store.
+    pub(crate) peer_may_have_data: bool,
     /// This field and the next two are sent to the peers. `NodeState` in `stream.proto` describes them.
     pub(crate) founding_confirmed: bool,
     pub(crate) stage: Stage,
@@ -445,6 +447,7 @@ impl<O: OldEntries> Core<O> {
             disk_stalled: false,
             yields_since_ms: None,
             data_elsewhere: false,
+            peer_may_have_data: false,
             may_found: false,
             founding_confirmed: false,
             stage: Stage::Unknown,

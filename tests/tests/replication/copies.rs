@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::PathBuf;
 use std::process::Command;
 
+use crate::administration::recover::confirm_empty;
 use crate::common::{
     Appender, Held, PATIENCE, apart::apart, assert_records, assert_same, content, forget_log, lab, log, ready, seconds,
     start, stop, wait_logged, wait_other, wait_problem, wait_status, write_synced,
@@ -458,12 +459,14 @@ fn before_the_third_node() -> (Lab, [Node; 3]) {
     }
     for node in lab.nodes() {
         lose_store(node);
-        // With this file, the node would not be a new one, and would wait for `holdfast recover --empty`.
+        // With this file, the node would not be a new one.
         fs::remove_file(node.dir().join("member")).unwrap();
     }
     let [one, other, late] = [0, 1, 2].map(|at| lab.nodes()[at].clone());
     one.start().unwrap();
     other.start().unwrap();
+    wait_problem(&one, "store-empty", &[late.name(), "may have data"]);
+    confirm_empty(&one);
     let active = lab.node(&lab.wait_active(PATIENCE).unwrap()).clone();
     lab.wait_writable(active.name(), PATIENCE).unwrap();
     let standby = third(&lab, &active, &late);
@@ -543,7 +546,7 @@ fn the_last_node_with_the_data_is_not_copied_over() {
     let elected = lab.wait_active(seconds(15));
     assert!(elected.is_err(), "{elected:?} has forgotten who has the data");
 
-    crate::administration::recover::confirm_empty(&emptied[0]);
+    confirm_empty(&emptied[0]);
     lab.wait_active(PATIENCE).unwrap();
     active.start().unwrap();
     wait_logged(&active, "holdfast", &["created at another time"]);

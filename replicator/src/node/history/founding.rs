@@ -1,7 +1,8 @@
 //! Decides whether nodes with empty stores may create a file system, which is called *founding*
 //! (docs/internals/adr/0044-one-history.md).
 //!
-//! 1. They do so without a confirmation only if none of them has ever known a file system.
+//! 1. They do so without a confirmation only if none of them has ever known a file system, and each has found both
+//!    peers empty. A reinstalled machine looks like a new one, so the third node might have the data.
 //! 2. Otherwise an operator must confirm it on one of them. The confirmation is only in that daemon's memory, so it is
 //!    used once, and no copy of a disk repeats it.
 //! 3. No confirmation counts while a peer that has the data is connected.
@@ -13,6 +14,9 @@ use crate::node::Node;
 use holdfast_proto::stream::NodeState;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
+
+/// Nodes that are started together have met within this time.
+const START_TOGETHER_MS: u64 = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FoundingError {
@@ -35,6 +39,24 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Some((id, _)) => Some(FoundingError::DataElsewhere(self.name(NodeId(*id)))),
             None => None,
         }
+    }
+
+    /// Returns a peer that has not shown an empty store since this node's start.
+    pub(in crate::node) fn peer_that_may_have_data(&self) -> Option<NodeId> {
+        let is_empty = |id: &NodeId| {
+            self.peers
+                .get(&id.0)
+                .is_some_and(|peer| peer.has_greeted && !peer.has_data)
+        };
+        self.config.peers().find(|id| !is_empty(id))
+    }
+
+    /// Returns the peer whose absence alone keeps a new cluster from creating its file system.
+    pub(in crate::node) fn peer_awaited_for_founding(&self) -> Option<NodeId> {
+        let has_quorum = self.peers.values().any(|peer| peer.up);
+        let is_overdue = self.now.boot_ms >= self.started_ms + START_TOGETHER_MS;
+        self.peer_that_may_have_data()
+            .filter(|_| self.core.last() == 0 && has_quorum && is_overdue)
     }
 
     /// Records the operator's confirmation (rule 2). With `dry_run`, it only checks.
@@ -60,10 +82,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// Applies rule 3, and discards a confirmation that no longer counts. The node calls this at each tick, and when a
+    /// Applies rules 1 and 3, and discards a confirmation that no longer counts. The node calls this at each tick, and when a
     /// peer connects.
     pub(in crate::node) fn update_founding(&mut self) {
         self.core.may_found = self.core.last() == 0 && self.founding_obstacle().is_none();
+        self.core.peer_may_have_data = self.peer_that_may_have_data().is_some();
         self.founding_confirmed &= self.core.may_found;
         self.advertise();
     }

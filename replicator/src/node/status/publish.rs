@@ -153,6 +153,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             survivor: core.survivor(),
             has_second_replica: core.is_alone() && core.has_second_replica(),
             awaits_founding: core.last() == 0 && core.data_elsewhere,
+            awaited_for_founding: self.peer_awaited_for_founding(),
             durable_alone_ms: core.durable_alone_ms(),
             crashed_together_ms: core.crashed_together_ms(),
             peers: self.peers.clone(),

@@ -63,6 +63,8 @@ pub struct View {
     pub has_second_replica: bool,
     /// True while this store is empty and no file system may be created without an operator's confirmation.
     pub awaits_founding: bool,
+    /// The peer that must show an empty store before this node helps to create a file system.
+    pub awaited_for_founding: Option<NodeId>,
     /// When this node took part in an election that the durable logs alone decided. Received entries may be missing.
     pub durable_alone_ms: Option<u64>,
     /// When this node took part in an election after both it and a peer had crashed.
@@ -171,6 +173,8 @@ pub struct PeerView {
     pub fork_proof: Option<holdfast_proto::history::EntryHash>,
     /// True while the peer reports that it is alone, although this node has recorded the return of the quorum.
     pub is_obsolete_survivor: bool,
+    /// True once a handshake has arrived from the peer.
+    pub has_greeted: bool,
     /// True if its last handshake showed a file system.
     pub has_data: bool,
     /// The histories whose nodes must stand down, according to the peer's last handshake.

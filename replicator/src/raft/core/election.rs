@@ -190,7 +190,7 @@ impl<O: OldEntries> Core<O> {
     /// Returns true if a node with an empty log may lead, and so create a file system. `node::history::founding` has
     /// the rules.
     fn permits_founding(&self) -> bool {
-        !self.data_elsewhere || (self.may_found && self.is_founding_confirmed())
+        !(self.data_elsewhere || self.peer_may_have_data) || (self.may_found && self.is_founding_confirmed())
     }
 
     /// Returns true if an operator has confirmed an empty file system on this node, or on a peer that is present.

@@ -447,6 +447,8 @@ pub fn empty_nodes_found_a_file_system_only_when_told_to(world: &mut World) {
     NODES.into_iter().for_each(|id| world.cut_power(id));
     for id in [one, other] {
         world.replace_disk(id);
+        // A reinstalled machine does not know that it was a member.
+        world.machines[id as usize - 1].was_member = false;
         world.boot(id);
     }
     assert!(!world.run_until(world.now_us + FAILOVER_US, elects));

@@ -33,6 +33,13 @@ impl Notices<'_> {
             let owner = handle.lineage().elsewhere().unwrap_or("the cluster");
             let what = format!("its store is empty, and {owner} had the data, so no new file system is created");
             self.raise(Kind::StoreEmpty, what);
+        } else if let Some(peer) = self.view.awaited_for_founding.filter(|_| self.view.leader.is_none()) {
+            let name = self.sources.local.name_of(peer.0);
+            let what = format!("its store is empty, and {name} may have data, so no new file system is created yet");
+            let advice = format!(
+                "Start {name} or fix the network. To begin a new cluster without it, run `holdfast recover --empty`."
+            );
+            self.advise(Kind::StoreEmpty, what, advice);
         }
         let own = self.sources.local.id().0;
         match self.view.survivor {
