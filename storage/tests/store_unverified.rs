@@ -54,6 +54,9 @@ fn an_unverified_block_stays_listed_until_the_list_is_cleared() {
     node.checkpoint().unwrap();
     let node = crash(node, 1);
     assert_eq!(node.store.unverified.blocks(), [(FILE, 3)]);
+    assert_eq!(node.store.unverified.withheld(FILE, 0..BLOCKS), [3]);
+    node.store.unverified.release(FILE, 3);
+    assert!(node.store.unverified.withheld(FILE, 0..BLOCKS).is_empty());
     node.store.unverified.clear(&node.disk).unwrap();
     assert!(crash(node, 2).store.unverified.is_empty());
 }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use holdfast_replicator::write::request::{Done, Failure, Request, Scope};
 use holdfast_replicator::{Handle, Rotten};
 use holdfast_storage::RealStore;
+use holdfast_storage::data;
 use holdfast_storage::disk::Space;
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::meta::record::{Child, Inode, Xattrs};
@@ -68,6 +69,11 @@ impl Backend for Handle {
     }
 
     fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, Failure> {
+        // A block that a crash has left unverified takes the path of a corrupt one, on which a peer is asked.
+        let numbers = data::blocks(offset, len as u64);
+        if !self.store().unverified.withheld(ino, numbers).is_empty() {
+            return Err(Failure::Rotten);
+        }
         read(self, |store| store.read(ino, offset, len))
     }
 

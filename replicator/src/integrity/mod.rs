@@ -17,6 +17,7 @@ mod order;
 mod poll;
 mod repair;
 mod trust;
+mod unverified;
 mod walk;
 mod watch;
 mod window;
@@ -27,6 +28,7 @@ pub use error::IntegrityError;
 pub use order::{BlockFix, KeyFix, RepairOrder, carry_out};
 pub use repair::{Repaired, examine, repair, request_examination, watch_unverified};
 pub use trust::{Distrust, Finding, Trust};
+pub use unverified::verify_with_peers;
 pub use watch::{Comparison, DigestWatch, Divergence, compare_digests};
 
 /// A block of a file: the inode and the block's number in it.

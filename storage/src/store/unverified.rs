@@ -2,12 +2,15 @@
 //!
 //! Redo cannot tell a block that was torn by a crash from one that was already corrupt, and gives both a new, matching
 //! checksum. This list is then the only trace of the mismatch, so it is synced before the new checksums are stored.
+//!
+//! The mount does not serve a listed block before a peer has been asked about it.
 
 use crate::disk::Disk;
 use crate::disk::state_file::{self, Contents};
 use crate::error::StoreError;
 use crate::types::Ino;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const FILE: &str = "unverified";
@@ -20,6 +23,8 @@ pub struct Unverified(Mutex<List>);
 #[derive(Default)]
 struct List {
     blocks: BTreeSet<(Ino, u64)>,
+    /// The listed blocks that may not be served yet. Each start asks the peers again.
+    withheld: BTreeSet<(Ino, u64)>,
     is_unsaved: bool,
 }
 
@@ -39,7 +44,11 @@ impl Unverified {
             Contents::Text(text) => text.lines().map(block).collect(),
         };
         match blocks {
-            Some(blocks) => self.list().blocks = blocks,
+            Some(blocks) => {
+                let mut list = self.list();
+                list.withheld.clone_from(&blocks);
+                list.blocks = blocks;
+            }
             None => tracing::warn!(
                 file = FILE,
                 "the list of unverified blocks is corrupt; if this replica is reported as divergent, run `holdfast check --repair`"
@@ -57,9 +66,27 @@ impl Unverified {
         self.list().blocks.is_empty()
     }
 
+    /// Returns those of a file's blocks that may not be served yet.
+    pub fn withheld(&self, ino: Ino, numbers: Range<u64>) -> Vec<u64> {
+        let list = self.list();
+        let blocks = list.withheld.range((ino, numbers.start)..(ino, numbers.end));
+        blocks.map(|(_, number)| *number).collect()
+    }
+
+    /// Allows a block to be served, because a peer has the same data.
+    pub fn release(&self, ino: Ino, number: u64) {
+        self.list().withheld.remove(&(ino, number));
+    }
+
+    /// Allows all blocks to be served, because no peer can be asked.
+    pub fn release_all(&self) {
+        self.list().withheld.clear();
+    }
+
     pub(crate) fn insert(&self, ino: Ino, number: u64) {
         let mut list = self.list();
         if list.blocks.len() < BLOCKS_MAX && list.blocks.insert((ino, number)) {
+            list.withheld.insert((ino, number));
             list.is_unsaved = true;
         }
     }

@@ -258,9 +258,9 @@ fn a_scrub_finds_rot_on_a_standby_and_mends_it_under_load() {
 }
 
 /// Overwrites a part of the sixth block. Returns the file's new content.
-fn overwrite_in_part(active: &Node) -> Vec<u8> {
+fn overwrite_in_part(active: &Node, name: &str) -> Vec<u8> {
     const PART: &[u8] = b"in part";
-    let path = active.mnt().join("file");
+    let path = active.mnt().join(name);
     let written = start(move || {
         let file = OpenOptions::new().write(true).open(path)?;
         file.write_all_at(PART, 5 * BLOCK + 100)?;
@@ -275,7 +275,7 @@ fn overwrite_in_part(active: &Node) -> Vec<u8> {
 /// Partly overwrites the sixth block, which is corrupt on `node`, and waits for its repair. Only the peers know the
 /// block's correct content then, and the repair must take that content as of one specific log index.
 fn overwritten_in_part_it_is_mended(active: &Node, node: &Node, ino: Ino) {
-    let expected = overwrite_in_part(active);
+    let expected = overwrite_in_part(active, "file");
     wait_logged(node, "holdfast", &["partly overwritten", "checksum mismatch"]);
     let right = wait_for("the mended block", PATIENCE, || {
         Ok((std::fs::read(stored(node, ino)).unwrap() == expected).then_some(()))
@@ -335,7 +335,7 @@ fn rot_that_redo_took_for_torn_is_mended_by_itself() {
     stop_same(&lab, &standby);
     standby.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
-    let expected = overwrite_in_part(&active);
+    let expected = overwrite_in_part(&active, "file");
     let applied = wait_for("the part", PATIENCE, || {
         Ok((std::fs::read(stored(&standby, ino)).unwrap() == expected).then_some(()))
     });
@@ -363,6 +363,44 @@ fn rot_that_redo_took_for_torn_is_mended_by_itself() {
     .unwrap();
     wait_notice(&active, "[replicas-differ]", false);
     assert_same(&lab);
+}
+
+/// As above, but the node becomes active before any comparison can name it, because the third node is down. A block that
+/// was only torn is served. The corrupt one is not, until the third node decides.
+#[test]
+fn a_block_that_redo_could_not_verify_is_not_served_before_a_peer_is_asked() {
+    let lab = lab(LabOptions::default());
+    let active = ready(&lab);
+    let ino = with_file(&lab, &active, "file");
+    let torn = with_file(&lab, &active, "torn");
+    let [standby, third] = [0, 1].map(|at| lab.others(active.name())[at].clone());
+    stop_same(&lab, &standby);
+    standby.start().unwrap();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    let expected = overwrite_in_part(&active, "file");
+    overwrite_in_part(&active, "torn");
+    let is_applied = || Ok((std::fs::read(stored(&standby, torn)).unwrap() == expected).then_some(()));
+    wait_for("the parts", PATIENCE, is_applied).unwrap();
+    standby.kill().unwrap();
+    rot(&standby, ino, &[5]);
+    stop(&third);
+    standby.start().unwrap();
+    switch(&lab.node(&lab.wait_active(PATIENCE).unwrap()).clone(), &standby);
+
+    let read = |name: &str| {
+        let path = standby.mnt().join(name);
+        start(move || read_through(&path))
+            .within(PATIENCE)
+            .expect("a read ends")
+    };
+    assert!(read("torn").unwrap() == expected);
+    assert!(read("file").is_err(), "the corrupt block was served");
+    third.start().unwrap();
+    let is_readable = || {
+        let path = lab.node(&lab.wait_active(PATIENCE)?).mnt().join("file");
+        Ok(start(move || read_through(&path)).within(PATIENCE).and_then(Result::ok))
+    };
+    assert!(wait_for("the repaired block", PATIENCE, is_readable).unwrap() == expected);
 }
 
 /// Stops a node gracefully after it has applied everything. A standby that is stopped before it learns of a commit

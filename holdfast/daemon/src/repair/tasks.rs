@@ -4,7 +4,7 @@ use super::Repairer;
 use super::repairer::READER_WAITS;
 use crate::sync::lock;
 use holdfast_replicator::integrity::compare_digests;
-use holdfast_replicator::integrity::{Damage, Environment as _, watch_unverified};
+use holdfast_replicator::integrity::{Damage, Environment as _, verify_with_peers, watch_unverified};
 use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_storage::types::BLOCK;
 use holdfast_storage::types::LogIndex;
@@ -34,10 +34,13 @@ async fn repair_for_reads(repairer: &Arc<Repairer>) {
         let (repairer, turns) = (repairer.clone(), turns.clone());
         tokio::spawn(async move {
             let end = read.offset.saturating_add(read.len as u64);
-            let blocks: Vec<_> = (read.offset / BLOCK..end.div_ceil(BLOCK))
-                .map(|number| (read.ino, number))
-                .collect();
+            let numbers = read.offset / BLOCK..end.div_ceil(BLOCK);
+            let blocks: Vec<_> = numbers.clone().map(|number| (read.ino, number)).collect();
             let repair = async {
+                if repairer.view().role.accepts() {
+                    let unverified = &repairer.local.handle.store().unverified;
+                    verify_with_peers(&*repairer, unverified, read.ino, numbers).await;
+                }
                 let _turn = turns.acquire().await;
                 repairer.repair(&blocks).await
             };
