@@ -14,12 +14,14 @@ CLUSTER_PROGRAM = "tests: test clusters"
 SIMULATION_PROGRAM = "simulation: test runs"
 
 #: The released commits, oldest first. `make test-all` upgrades from each.
-RELEASES = ("d0b5a97", "af2807b", "5a04c3b", "d0b53d7", "8ca0bc72")
+RELEASES = ("d0b5a97", "af2807b", "5a04c3b", "d0b53d7", "8ca0bc72", "d983fd46")
 UPGRADE_TESTS = "versions::upgrade::"
 #: The oldest release that has the commands that a test uses. The other tests run with every release.
 OLDEST_RELEASE = {
     "a_store_that_was_left_serving_alone_opens_whole_and_takes_its_peers_back": "5a04c3b",
     "a_stop_of_the_pbx_holds_through_a_failover_to_the_other_release": "d0b53d7",
+    "site::the_archive_its_legal_holds_and_the_kept_versions_survive_a_rolling_upgrade": "d983fd46",
+    "site::a_site_gets_new_defaults_without_a_problem_and_its_call_records_leave_the_logs": "d983fd46",
 }
 #: The tests with this text in their names set a site up with the commands and profiles of one release.
 SITE_TESTS = "site_of_an_earlier_release"

@@ -27,6 +27,49 @@ fn stores_of_release_0_4_0_open_with_their_legal_hold() {
     assert_opens_whole("fixtures/stores-3-8ca0bc72.tar.xz", Some("case 7"));
 }
 
+#[test]
+fn stores_of_release_0_5_0_open_with_both_reasons_of_their_legal_hold() {
+    assert_opens_whole("fixtures/stores-4-d983fd46.tar.xz", Some("case 7; case 8"));
+}
+
+#[test]
+fn a_store_that_release_0_5_0_was_resyncing_gives_its_earlier_state() {
+    let directory = folder();
+    let root = directory.path().to_str().unwrap();
+    let fixture = "fixtures/stores-4-d983fd46.tar.xz";
+    command(&["tar", "-xf", fixture, "-C", root, "resyncing", "resyncing.toml"]);
+    let identity = fs::read_to_string(format!("{root}/resyncing/identity")).unwrap();
+    assert!(identity.starts_with("holdfast store, format 4"), "{identity}");
+    let file = format!("{root}/resyncing.toml");
+    let mut config: toml::Table = fs::read_to_string(&file).unwrap().parse().unwrap();
+    config["store"]["path"] = format!("{root}/resyncing").into();
+    fs::write(&file, config.to_string()).unwrap();
+
+    let holdfast = find_binaries(None).unwrap().join("holdfast");
+    let holdfast = holdfast.to_str().unwrap();
+    let assert_exports = |name: &str| {
+        let out = format!("{root}/{name}");
+        command(&[holdfast, "export", "--config", &file, "--out", &out]);
+        assert_eq!(fs::read_dir(&out).unwrap().count(), 500);
+        for number in 1..=500 {
+            let expected = format!("{:>5000}", format!("before {number}"));
+            assert!(
+                fs::read_to_string(format!("{out}/{number}")).unwrap() == expected,
+                "{number}"
+            );
+        }
+    };
+    assert_exports("kept");
+    command(&[
+        "sh",
+        "-c",
+        r#"echo lab | "$0" recover --force --config "$1""#,
+        holdfast,
+        &file,
+    ]);
+    assert_exports("recovered");
+}
+
 /// `hold` is the reason for which the recording `large` is under a legal hold, if it is.
 fn assert_opens_whole(fixture: &str, hold: Option<&str>) {
     let directory = folder();

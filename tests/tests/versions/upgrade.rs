@@ -1,5 +1,7 @@
 //! A rolling upgrade from the binaries of an earlier commit, which `make upgrade-test` builds.
 
+mod site;
+
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -26,18 +28,19 @@ use crate::supervision::holdfast;
 /// Starts a lab with the `holdfast-lab` in `binaries`, because the daemons of an earlier release refuse newer
 /// configuration keys.
 fn old_lab(binaries: &Path) -> Lab {
-    old_lab_with(binaries, "")
+    old_lab_with(binaries, "--unit-file", "")
 }
 
-fn old_lab_with(binaries: &Path, units: &str) -> Lab {
+/// `option` gets a file with this text.
+fn old_lab_with(binaries: &Path, option: &str, text: &str) -> Lab {
     let dir = temporary_folder().unwrap();
-    let unit_file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&unit_file, units).unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, text).unwrap();
     let mut command = Command::new(binaries.join("holdfast-lab"));
     // This variable would make the lab start the new programs.
     command.env_remove("HOLDFAST_BINARIES");
     command.args(["up", "--dir"]).arg(&dir);
-    let started = run_ok(command.arg("--unit-file").arg(unit_file.path()), 2 * PATIENCE);
+    let started = run_ok(command.arg(option).arg(file.path()), 2 * PATIENCE);
     // A lab that has started only partly must be removed too.
     let lab = Lab::adopt(&dir);
     let lab = started.and(lab).unwrap();
@@ -137,7 +140,7 @@ fn a_stop_of_the_pbx_holds_through_a_failover_to_the_other_release() {
         return skip("this test needs release 0.3.0 or later");
     }
     let new = find_binaries(None).unwrap();
-    let lab = old_lab_with(&old, &pbx("exec sleep 100000"));
+    let lab = old_lab_with(&old, "--unit-file", &pbx("exec sleep 100000"));
     let mut nodes = lab.nodes().to_vec();
     // The active node is the only one of its release, so the other release takes over.
     for (upgraded, active) in [(0, 0), (1, 2)] {

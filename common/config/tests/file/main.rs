@@ -9,6 +9,7 @@ mod floors;
 mod folder;
 mod monitoring;
 mod recordings;
+mod released;
 mod rendered;
 mod secrets;
 mod sharing;

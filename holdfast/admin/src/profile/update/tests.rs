@@ -146,10 +146,14 @@ fn a_renamed_unit_and_a_removed_bind_stay_so() {
     assert_eq!(units_of(&update), expected.parse::<toml::Table>().unwrap()["unit"]);
 }
 
+fn fill(text: &str) -> String {
+    let text = text.replace("{vip}", "10.0.0.9").replace("{mnt}", "/srv/holdfast");
+    text.replace("{public_address}", "")
+}
+
 /// Each directory has the `units.toml` of every profile of one release.
 #[test]
 fn the_units_of_each_released_profile_become_those_of_today() {
-    let fill = |text: &str| text.replace("{vip}", "10.0.0.9").replace("{mnt}", "/srv/holdfast");
     let parse = |text: &str| holdfast_config::parse_without_keys(Path::new("/etc/holdfast/holdfast.toml"), text);
     let mut count = 0;
     for release in std::fs::read_dir("src/profile/update/released").unwrap() {
@@ -187,5 +191,30 @@ fn the_units_of_each_released_profile_become_those_of_today() {
             count += 1;
         }
     }
-    assert_eq!(count, 9);
+    assert_eq!(count, 15);
+}
+
+/// `scripts/record-sites.sh` records these sites. Nobody has edited them, so their records leave nothing to decide.
+#[test]
+fn the_record_of_a_released_site_leads_to_the_profile_of_today() {
+    for name in ["kamailio", "portsip"] {
+        let file = Path::new("../../tests/fixtures/sites/d983fd46")
+            .join(name)
+            .join("holdfast.toml");
+        let released = Record::read(&file).unwrap().unwrap();
+        let site = Site {
+            config: std::fs::read_to_string(&file).unwrap(),
+            files: released.files.clone(),
+            record: Some(released),
+        };
+        let profile = Profile::load(name).unwrap();
+        let units = profile.units_with(&units::assume_installed).unwrap();
+        let today = profile.record(&units, &fill);
+        let (update, asked) = update(&site, &today);
+        assert_eq!(asked, [""; 0]);
+        assert_eq!(units_of(&update), today.units.parse::<toml::Table>().unwrap()["unit"]);
+        let mut files = site.files;
+        files.extend(update.files);
+        assert!(today.files.iter().all(|(path, text)| files[path] == *text), "{name}");
+    }
 }
