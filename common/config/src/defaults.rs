@@ -15,14 +15,16 @@ pub const SOCKET: &str = "/run/holdfast/holdfast.sock";
 pub const REPLICATION_PORT: u16 = 7400;
 pub const CONTROL_PORT: u16 = 7401;
 pub const MIB: u64 = 1 << 20;
-/// The `timers.hold_ms` that `holdfast init` writes. A file without the key has no hold.
-pub const INIT_HOLD: Duration = Duration::from_secs(300);
-/// The `[floors]` that `holdfast init` writes. A file without the table has no floors.
-pub const INIT_FLOORS: Floors = Floors {
-    snapshots_bytes: 8192 * MIB,
-    logs_bytes: 6144 * MIB,
-    recordings_bytes: 4096 * MIB,
-};
+
+impl Default for Floors {
+    fn default() -> Self {
+        Self {
+            snapshots_bytes: 8192 * MIB,
+            logs_bytes: 6144 * MIB,
+            recordings_bytes: 4096 * MIB,
+        }
+    }
+}
 
 impl Default for Timers {
     fn default() -> Self {
@@ -32,7 +34,7 @@ impl Default for Timers {
             election_ticks: 20,
             drift_permille: 10,
             grace: Duration::from_secs(3),
-            hold: Duration::ZERO,
+            hold: Duration::from_secs(300),
             forgetful_wait: Duration::from_secs(10),
             disk_stall: Duration::from_secs(3),
         }

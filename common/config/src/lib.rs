@@ -195,7 +195,7 @@ pub struct Store {
 }
 
 /// Amounts of free space above the store's reserve, in descending order. Zero turns a floor off.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Floors {
     /// Below this floor, snapshots end and kept versions are deleted.
     pub snapshots_bytes: u64,

@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 use crate::check::to_ms;
-use crate::defaults::{INIT_HOLD, MIB};
+use crate::defaults::MIB;
 use crate::{ClassRule, Cluster, Config, Floors, Priorities, Scrub, Timers, Tls, Vip, Watchdog};
 
 /// Returns the text for `config.file`. TLS files in that file's directory get relative paths. Most durations are
@@ -192,11 +192,7 @@ fn classes(out: &mut String, classes: &[ClassRule]) {
     }
 }
 
-/// The table is written only if it is used, because an older release refuses a file that has it.
 fn floors(out: &mut String, floors: Floors) {
-    if floors == Floors::default() {
-        return;
-    }
     line!(out, "");
     line!(
         out,
@@ -240,14 +236,7 @@ fn timers(out: &mut String, timers: &Timers) {
         out,
         "# How long an active node without a quorum keeps the PBX frozen after the grace period instead of killing it."
     );
-    // Without a hold, the key is commented out, because an older release refuses a file that has it. Also, nodes
-    // compare their settings by this text (`settings::of`), so the key would show as a difference from a node with an
-    // older release.
-    if timers.hold.is_zero() {
-        line!(out, "# hold_ms = {}", to_ms(INIT_HOLD));
-    } else {
-        line!(out, "hold_ms = {}", to_ms(timers.hold));
-    }
+    line!(out, "hold_ms = {}", to_ms(timers.hold));
     line!(
         out,
         "# How long two nodes wait for the third after an unclean shutdown, before they elect a leader."

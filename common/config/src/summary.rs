@@ -11,6 +11,9 @@ const NONE: &str = "none";
 
 /// Returns the summary of each section by its name, in the terms of the configuration file. Paths and interfaces that
 /// are specific to this machine are left out.
+///
+/// A name gets a new number after a slash when a default of its section changes. Nodes of two releases would otherwise
+/// report a difference between equal files, and `differences` skips a name that only one of them has.
 pub fn settings(config: &Config) -> HashMap<String, String> {
     let vip = config.vip.as_ref();
     let all = [
@@ -27,8 +30,8 @@ pub fn settings(config: &Config) -> HashMap<String, String> {
             ),
         ),
         ("cluster", Some(priorities(config))),
-        ("floors", Some(floors(config.floors))),
-        ("timers", Some(timers(&config.timers))),
+        ("floors/2", Some(floors(config.floors))),
+        ("timers/2", Some(timers(&config.timers))),
     ];
     let summaries = all.map(|(name, value)| (name.to_owned(), value.unwrap_or_else(|| NONE.into())));
     summaries.into_iter().collect()
@@ -83,17 +86,13 @@ fn timers(timers: &Timers) -> String {
         forgetful_wait,
         disk_stall,
     } = timers;
-    // A `hold_ms` of 0 is left out, so that the text equals that of a peer whose older release does not have this key.
-    let hold = match ms(*hold) {
-        0 => String::new(),
-        hold_ms => format!(", hold {hold_ms} ms"),
-    };
     format!(
-        "tick {} ms, heartbeat {heartbeat_ticks}, election {election_ticks}, drift {drift_permille}, grace {} ms, forgetful {} ms, disk stall {} ms{hold}",
+        "tick {} ms, heartbeat {heartbeat_ticks}, election {election_ticks}, drift {drift_permille}, grace {} ms, forgetful {} ms, disk stall {} ms, hold {} ms",
         ms(*tick),
         ms(*grace),
         ms(*forgetful_wait),
-        ms(*disk_stall)
+        ms(*disk_stall),
+        ms(*hold)
     )
 }
 
@@ -104,7 +103,8 @@ pub fn differences(own: &HashMap<String, String>, theirs: &HashMap<String, Strin
         .iter()
         .filter_map(|(name, value)| {
             let here = own.get(name).filter(|here| *here != value)?;
-            Some(format!("[{name}] is {value} there and {here} here"))
+            let section = name.split_once('/').map_or(name.as_str(), |(section, _)| section);
+            Some(format!("[{section}] is {value} there and {here} here"))
         })
         .collect();
     found.sort();
@@ -120,18 +120,6 @@ mod tests {
             .iter()
             .map(|(name, value)| ((*name).into(), (*value).into()))
             .collect()
-    }
-
-    #[test]
-    fn the_hold_is_compared_only_if_it_is_set() {
-        let released =
-            "tick 50 ms, heartbeat 2, election 20, drift 10, grace 3000 ms, forgetful 10000 ms, disk stall 3000 ms";
-        assert_eq!(timers(&Timers::default()), released);
-        let holding = Timers {
-            hold: Duration::from_secs(5),
-            ..Timers::default()
-        };
-        assert_eq!(timers(&holding), format!("{released}, hold 5000 ms"));
     }
 
     #[test]

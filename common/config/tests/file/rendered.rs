@@ -33,10 +33,10 @@ fn a_good_configuration() {
 }
 
 #[test]
-fn the_hold_is_written_only_if_it_is_set() {
+fn a_hold_that_is_turned_off_stays_off() {
     let mut config = load(&Folder::good().config()).unwrap();
-    assert!(!render(&config).contains("\nhold_ms"));
-    config.timers.hold = holdfast_config::defaults::INIT_HOLD;
+    assert_eq!(config.timers.hold.as_secs(), 300);
+    config.timers.hold = std::time::Duration::ZERO;
     assert_eq!(again(&config).timers, config.timers);
 }
 

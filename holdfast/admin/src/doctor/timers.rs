@@ -2,7 +2,6 @@
 //! paused, as a virtual machine may. It also reports whether a hold is set.
 
 use holdfast_config::Timers;
-use holdfast_config::defaults::INIT_HOLD;
 use holdfast_monitoring::events::kind;
 use holdfast_status::words::seconds;
 use serde_json::Value;
@@ -37,12 +36,12 @@ pub(super) async fn check(node: &Node) -> Vec<Finding> {
 fn judge_hold(timers: &Timers) -> Finding {
     if timers.hold.is_zero() {
         let advice = format!(
-            "Once all nodes run this release, set timers.hold_ms = {}. The PBX is then frozen and continues.",
-            INIT_HOLD.as_millis()
+            "Set timers.hold_ms = {}, which is the default. The PBX is then frozen and continues.",
+            Timers::default().hold.as_millis()
         );
-        // A warning would make `--strict` fail on every configuration that predates the key.
+        // The operator has chosen this, so it must not make `--strict` fail.
         return HOLD.skipped(
-            "No hold is set, so a switch that restarts or a storage array that stalls kills the PBX.",
+            "The hold is turned off, so a switch that restarts or a storage array that stalls kills the PBX.",
             advice,
         );
     }
@@ -110,11 +109,10 @@ mod tests {
         assert!(finding(4000, 30_000).advice.unwrap().contains("election_ticks = 100"));
         assert_eq!(finding(4000, 500).status, Status::Ok);
         assert_eq!(finding(950, 30_000).status, Status::Ok);
-        assert!(
-            judge_hold(&Timers::default())
-                .advice
-                .unwrap()
-                .contains("hold_ms = 300000")
-        );
+        let without_hold = Timers {
+            hold: std::time::Duration::ZERO,
+            ..Timers::default()
+        };
+        assert!(judge_hold(&without_hold).advice.unwrap().contains("hold_ms = 300000"));
     }
 }

@@ -43,6 +43,12 @@ impl Diff {
     }
 }
 
+/// Releases up to 0.5.0 do not report these keys if their file omits them. That is no difference between the files, and
+/// it ends with the upgrade.
+fn is_omitted_by_older_releases(key: &str) -> bool {
+    key == "timers.hold_ms" || settings::section(key) == "floors"
+}
+
 struct Comparison<'a> {
     nodes: &'a [NodeSettings],
     /// The nodes whose files could be read.
@@ -61,8 +67,11 @@ impl<'a> Comparison<'a> {
             .flat_map(|node| node.file.keys())
             .map(String::as_str)
             .collect();
-        let differs =
-            |key: &&str| *key != "node" && known.iter().any(|node| node.file.get(*key) != known[0].file.get(*key));
+        let differs = |key: &&str| {
+            let values = known.iter().map(|node| node.file.get(*key));
+            let compared = values.filter(|value| value.is_some() || !is_omitted_by_older_releases(key));
+            *key != "node" && BTreeSet::from_iter(compared).len() > 1
+        };
         let (shared, own) = keys
             .into_iter()
             .filter(differs)

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use clap::Args;
 use holdfast_admin::internal;
-use holdfast_config::defaults::{INIT_FLOORS, INIT_HOLD, MIB, SOCKET};
+use holdfast_config::defaults::{MIB, SOCKET};
 use holdfast_config::{Cluster, Config, ConfigError, Mount, Node, Priorities, Scrub, Store, Timers, Tls, Vip};
 
 use crate::authority::Authority;
@@ -159,7 +159,7 @@ impl Init {
                 path: self.store.clone().unwrap_or(store.path),
                 log_bytes: self.log_mib.map_or(store.log_bytes, |mib| mib.saturating_mul(MIB)),
             },
-            floors: INIT_FLOORS,
+            floors: Default::default(),
             mount: Mount {
                 path: self.mount.clone().unwrap_or(mount.path),
                 ..mount
@@ -167,10 +167,7 @@ impl Init {
             scrub: Scrub::default(),
             recordings: Default::default(),
             classes: holdfast_config::defaults::classes(),
-            timers: Timers {
-                hold: INIT_HOLD,
-                ..Timers::default()
-            },
+            timers: Timers::default(),
             vip: vip.map(|(address, prefix)| Vip {
                 interface: self.interface.clone(),
                 ..Vip::new(address, prefix)

@@ -277,3 +277,42 @@ fn wrong_profile_arguments_are_refused() {
         &["IPv4", "IPv6"],
     );
 }
+
+/// The keys that stay describe the site. The page's address is among them, because a file without it opens no port.
+#[test]
+fn every_other_key_that_init_writes_has_its_default() {
+    let folder = tempfile::tempdir().unwrap();
+    let out = folder.path().join("out");
+    let (code, _, complaint) = init(
+        &out,
+        &[&NODES[..4], &["--node", "n3=10.0.0.133", "--vip", "10.0.0.130/24"]].concat(),
+    );
+    assert_eq!(code, 0, "{complaint}");
+    let file = out.join("n1/holdfast.toml");
+    let written = holdfast_config::load_with_monitoring(&file).unwrap();
+    let mut minimal = String::new();
+    let mut table = "";
+    let text = fs::read_to_string(&file).unwrap();
+    for line in text.lines() {
+        if line.starts_with('[') {
+            table = line.trim_matches(['[', ']']);
+        }
+        let key = line.split(' ').next().unwrap();
+        let keys_of_site = [
+            "version",
+            "node",
+            "[cluster]",
+            "[[cluster.nodes]]",
+            "name",
+            "id",
+            "[vip]",
+            "address",
+        ];
+        if keys_of_site.contains(&key) || ["tls", "classes", "web"].contains(&table) {
+            minimal += &format!("{line}\n");
+        }
+    }
+    assert!(!minimal.contains("hold_ms") && !minimal.contains("[floors]"));
+    fs::write(&file, minimal).unwrap();
+    assert_eq!(holdfast_config::load_with_monitoring(&file).unwrap(), written);
+}

@@ -202,3 +202,53 @@ pub fn nodes_that_cannot_serve_leave_a_hold_alone(world: &mut World) {
         world.active() == Some(one)
     });
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Options, Scenario, run_scenario};
+
+    /// During a rolling upgrade, a file without `hold_ms` gives only some nodes a hold.
+    fn play_with_one_hold(world: &mut World) {
+        world.machines[0].timers.hold = std::time::Duration::from_micros(HOLD_US);
+        for _ in 0..4 {
+            let old = world.expect_recovery();
+            world.run_for(3 * SECOND);
+            for id in NODES {
+                world.isolate(id, world.now_us + 10 * SECOND);
+            }
+            world.run_for(8 * SECOND);
+            assert_eq!(world.is_held(old), old == 1);
+            assert_eq!(world.has_no_pbx(old), old != 1);
+            world.run_for(2 * SECOND);
+
+            let old = world.expect_recovery();
+            world.run_for(3 * SECOND);
+            world.isolate(old, world.now_us + 10 * SECOND);
+            world.expect_within(2 * FAILOVER_US, "another node is active", |world| {
+                world.active().is_some_and(|id| id != old)
+            });
+            world.run_for(10 * SECOND);
+            world.expect_within(5 * SECOND, "the old PBX is killed", |world| world.has_no_pbx(old));
+        }
+        world.expect_service(FAILOVER_US);
+    }
+
+    #[test]
+    fn nodes_may_differ_in_their_holds() {
+        let scenario = Scenario {
+            name: "only n1 has a hold",
+            play: play_with_one_hold,
+        };
+        for seed in 0..4 {
+            let outcome = run_scenario(
+                &Options {
+                    seed,
+                    ..Options::default()
+                },
+                &scenario,
+            );
+            assert_eq!(outcome.broken, None, "{}", outcome.story.join("\n"));
+        }
+    }
+}
