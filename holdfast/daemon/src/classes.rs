@@ -1,5 +1,7 @@
 //! Lists the directories that have their own class in this node's replica.
 
+pub(crate) mod call_records;
+
 use crate::live::class_rules;
 use crate::local::LocalNode;
 use crate::paths::path;

@@ -68,8 +68,8 @@ use crate::resync::ResyncService;
 use crate::status::Sources;
 use crate::waiting::WaitingService;
 use crate::{
-    backup, integrity, last_heard, membership, mounts, orders, procedures, readiness, repair, snapshot, software,
-    space, status,
+    backup, classes, integrity, last_heard, membership, mounts, orders, procedures, readiness, repair, snapshot,
+    software, space, status,
 };
 use holdfast_proto::control::waiting_orders_server::WaitingOrdersServer;
 use holdfast_proto::internal::backups::holds_server::HoldsServer;
@@ -271,6 +271,7 @@ impl Tasks {
         tasks.spawn_restarting(repairer, repair::watch_digests);
         tasks.spawn_restarting(&parts.integrity, integrity::persist_trust);
         tasks.spawn_restarting(&parts.local, last_heard::follow);
+        tasks.spawn_restarting(&parts.local, classes::call_records::follow);
         tasks.spawn_restarting(&parts.local, crate::remote::limit_rate);
         tasks.spawn_restarting(&parts.local, crate::remote::watch_writes);
         tasks.spawn_restarting(&parts.local, crate::remote::measure_round_trips);

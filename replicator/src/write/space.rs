@@ -108,7 +108,8 @@ impl Demand {
         let class_of = |ino| inode(ino).map_or(Class::Default, |inode| inode.class);
         match op {
             Op::Create { class: Some(class), .. } => Self::Create(*class),
-            Op::Create { parent, .. } | Op::CreateUnnamed { parent, .. } => Self::Create(class_of(*parent)),
+            Op::Create { parent, name, .. } => Self::Create(class_of(*parent).for_name(name)),
+            Op::CreateUnnamed { parent, .. } => Self::Create(class_of(*parent)),
             Op::Write { ino, offset, data, .. } => inode(*ino).map_or(Self::Overwrite(Class::Default), |inode| {
                 let len = data.len() as u64;
                 match offset.saturating_add(len).saturating_sub(inode.size) {

@@ -130,6 +130,17 @@ impl Class {
         }
     }
 
+    /// Returns the class that an inode of this class has once it gets this name. A PBX keeps its call records among its
+    /// logs, but they must not be refused or lost like log lines.
+    #[must_use]
+    pub fn for_name(self, name: &[u8]) -> Self {
+        if self == Self::Logs && is_call_record(name) {
+            Self::Default
+        } else {
+            self
+        }
+    }
+
     /// Returns the class whose changes wait for more. It applies to a change that involves both classes.
     #[must_use]
     pub fn stricter(self, other: Self) -> Self {
@@ -138,9 +149,38 @@ impl Class {
     }
 }
 
+/// Returns true if a file or directory among logs is taken for call records. A log that is mistaken for one only gets
+/// more care than it needs, so the rule is wide.
+pub fn is_call_record(name: &[u8]) -> bool {
+    const WORDS: [&[u8]; 6] = [b"cdr", b"cel", b"csv", b"db", b"queue", b"sqlite"];
+    let mut words = name.split(|byte| !byte.is_ascii_alphabetic());
+    words.any(|word| WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn call_records_are_told_from_logs_by_their_names() {
+        let records = "queue_log queue_log.1 .queue_log.Xq3 master.db master.db-journal master.db-wal cdr.sqlite3 \
+                       cel-custom cdr-csv xml_cdr Master.csv CDR2027";
+        for name in records.split_whitespace() {
+            assert_eq!(Class::Logs.for_name(name.as_bytes()), Class::Default, "{name}");
+            assert_eq!(Class::Durable.for_name(name.as_bytes()), Class::Durable, "{name}");
+        }
+        for name in [
+            "full",
+            "full.1",
+            "messages.log",
+            "debug",
+            "dbus.log",
+            "cancel.log",
+            "security",
+        ] {
+            assert_eq!(Class::Logs.for_name(name.as_bytes()), Class::Logs, "{name}");
+        }
+    }
 
     #[test]
     fn names_and_numbers_lead_back_to_their_class() {

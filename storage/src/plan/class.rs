@@ -59,6 +59,15 @@ pub(super) fn set(scratch: &mut Scratch<'_>, ino: Ino, class: Option<Class>) -> 
     Ok(Reply::Done { orphaned: None })
 }
 
+pub(super) fn leave_logs(scratch: &mut Scratch<'_>, ino: Ino) -> Result<(), Stop> {
+    let mut inode = scratch.inode(ino)?;
+    if inode.class == Class::Logs && !inode.own_class {
+        inode.class = Class::Default;
+        scratch.put_inode(ino, &inode);
+    }
+    Ok(())
+}
+
 /// Returns the class of the directory in which the inode was created, or into which it was last renamed. Returns the
 /// default class if that directory no longer exists.
 fn inherited(scratch: &Scratch<'_>, ino: Ino, inode: &Inode) -> Result<Class, Stop> {

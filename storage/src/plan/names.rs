@@ -46,6 +46,7 @@ pub(super) fn create(
     }
     let ino = scratch.new_ino()?;
     let mut inode = new_inode(&directory, mode, rdev, target, caller, scratch);
+    inode.class = inode.class.for_name(name);
     made(scratch, ino, &mut inode, class);
     put_new(scratch, ino, parent, &mut inode, caller)?;
     add(scratch, parent, name, (ino, mode & libc::S_IFMT), directory.next_cookie)?;
@@ -155,6 +156,7 @@ pub(super) fn link(scratch: &mut Scratch<'_>, ino: Ino, parent: Ino, name: &Byte
         return Err(Refusal::TooManyLinks.into());
     }
     inode.nlink += 1;
+    inode.class = inode.class.for_name(name);
     inode.ctime = scratch.now();
     scratch.put_inode(ino, &inode);
     add(

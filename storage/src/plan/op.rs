@@ -141,6 +141,10 @@ pub enum Step {
         ino: Ino,
         hash: [u8; 32],
     },
+    /// Gives an inode that has inherited the class `logs` the default class. No timestamp changes.
+    LeaveLogs {
+        ino: Ino,
+    },
     /// Keeps a file as a version. A later step removes its last name.
     Keep {
         ino: Ino,

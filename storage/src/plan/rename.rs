@@ -147,7 +147,7 @@ fn replace(
         None => scratch.directory(to.0)?.next_cookie,
     };
     names::add(scratch, to.0, to.1, (source.ino, source.kind), cookie)?;
-    settle(scratch, source.ino, moved, to.0);
+    settle(scratch, source.ino, moved, to);
     Ok(orphaned)
 }
 
@@ -163,13 +163,16 @@ fn exchange(
     names::remove(scratch, to.0, to.1, target)?;
     names::add(scratch, to.0, to.1, (source.ino, source.kind), target.cookie)?;
     names::add(scratch, from.0, from.1, (target.ino, target.kind), source.cookie)?;
-    settle(scratch, source.ino, one, to.0);
-    settle(scratch, target.ino, other, from.0);
+    settle(scratch, source.ino, one, to);
+    settle(scratch, target.ino, other, from);
     Ok(())
 }
 
-/// Stores a renamed inode with its new parent directory and a new ctime.
-fn settle(scratch: &mut Scratch<'_>, ino: Ino, mut inode: Inode, parent: Ino) {
+/// Stores a renamed inode with its new parent directory, the class for its new name and a new ctime.
+fn settle(scratch: &mut Scratch<'_>, ino: Ino, mut inode: Inode, (parent, name): EntryName<'_>) {
+    if !inode.own_class {
+        inode.class = inode.class.for_name(name);
+    }
     inode.parent = parent;
     inode.ctime = scratch.now();
     scratch.put_inode(ino, &inode);

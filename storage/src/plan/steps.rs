@@ -8,7 +8,7 @@
 //! versions; it is unrelated to the state that a resync keeps. `Scratch` collects the planned changes.
 
 use super::scratch::{Scratch, Stop};
-use super::{decide, names, unnamed_directory};
+use super::{class, decide, names, unnamed_directory};
 use crate::meta::key;
 use crate::meta::record::Inode;
 use crate::meta::recordings::{self, Kept, Reason, Version};
@@ -38,6 +38,7 @@ pub(super) fn all(scratch: &mut Scratch<'_>, steps: &[Step]) -> Result<Reply, St
                 inode.seal = Some(*hash);
                 scratch.put_inode(*ino, &inode);
             }
+            Step::LeaveLogs { ino } => class::leave_logs(scratch, *ino)?,
             Step::Keep { ino, reason, path } => {
                 let inode = scratch.inode(*ino)?;
                 refuse_unless(inode.is_file() && inode.nlink > 0)?;

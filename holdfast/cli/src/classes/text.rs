@@ -4,7 +4,7 @@
 //! in `[classes]`, each with the class that its directory really has in `is`.
 
 use holdfast_proto::control::{Classes, GivenClass};
-use holdfast_storage::meta::class::{Class, Close, Profile, Wait};
+use holdfast_storage::meta::class::{Class, Close, Profile, Wait, is_call_record};
 use serde_json::json;
 use std::fmt::Write;
 
@@ -167,8 +167,15 @@ pub(super) fn origin(inside: &str, class: &str, listed: &Classes) -> String {
                 .strip_prefix(&given.path)
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
+    let is_in_records = |given: &GivenClass| is_call_record(&inside.as_bytes()[given.path.len()..]);
     match listed.given.iter().filter(above).max_by_key(|given| given.path.len()) {
         Some(given) if given.path == inside => format!("its own class: {}", where_from(given)),
+        Some(given) if given.class == Class::Logs.name() && class == Class::Default.name() && is_in_records(given) => {
+            format!(
+                "taken for call records by its name; the rest of /{} is logs",
+                given.path
+            )
+        }
         Some(given) if given.class != class => format!(
             "kept from its creation or previous location; /{} is {} ({})",
             given.path,
@@ -222,6 +229,7 @@ mod tests {
         let listed = listed(&["", "pbx", "pbx/log"]);
         assert!(origin("pbx/log", "logs", &listed).starts_with("its own"));
         assert!(origin("pbx/log/a/b", "logs", &listed).starts_with("inherited from /pbx/log,"));
+        assert!(origin("pbx/log/cel/a", "default", &listed).starts_with("taken for call records"));
         assert!(origin("pbx/logs", "logs", &listed).starts_with("inherited from /pbx,"));
         assert!(origin("pbx2", "logs", &listed).starts_with("inherited from /,"));
         assert!(origin("pbx/log/a", "durable", &listed).starts_with("kept from"));

@@ -1,7 +1,7 @@
 //! All disks fill up together. Status warns first, and then kept versions, logs and new recordings give way in that
 //! order, each at its floor (a threshold of free space above the reserve).
 //!
-//! On these small volumes, the floors that `holdfast init` writes shrink to about 64, 48 and 32 MiB.
+//! On these small volumes, the default floors shrink to about 64, 48 and 32 MiB.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -64,6 +64,7 @@ fn versions_go_first_then_logs_then_new_recordings_and_the_database_keeps_writin
     keep_a_version(&active);
     let mut log = File::create(logs.join("debug")).unwrap();
     log.write_all(&vec![1; 1 << 20]).unwrap();
+    File::create(logs.join("staged")).unwrap();
     assert!(!status(&active).contains("space-low"));
 
     leave(85);
@@ -78,6 +79,12 @@ fn versions_go_first_then_logs_then_new_recordings_and_the_database_keeps_writin
     leave(40);
     wait_problem(&active, "space-below-floor", &["logs get ENOSPC"]);
     let mut call = File::create(recordings.join("call.part")).unwrap();
+    // A PBX keeps its call records among its logs.
+    fs::create_dir(logs.join("cel-custom")).unwrap();
+    fs::rename(logs.join("staged"), logs.join("master.db")).unwrap();
+    for record in ["queue_log", "master.db", "master.db-journal", "cel-custom/events"] {
+        fs::write(logs.join(record), "a call").unwrap();
+    }
 
     leave(20);
     wait_problem(&active, "space-below-floor", &["new recordings get ENOSPC"]);
