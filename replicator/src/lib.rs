@@ -43,7 +43,7 @@ pub use write::gate::Gate;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::conflicts::Conflict;
-    pub use crate::node::lineage_files::{never_rejoins, record_confirmation};
+    pub use crate::node::lineage_files::record_confirmation;
     pub use crate::node::relation::Relation;
     pub use crate::node::service::Period;
     pub use crate::resync::begin::begin_receiving;

@@ -14,7 +14,8 @@
 //! - [`snapshot`]: read-only views as of one log index;
 //! - [`apply`]: the applier, which carries out committed entries and repairs;
 //! - [`resync`]: both ends of a resync;
-//! - [`open`]: formatting, opening and forced recovery.
+//! - [`open`]: formatting, opening and forced recovery;
+//! - [`read_only`]: opening a store without changing it.
 
 pub mod apply;
 #[doc(hidden)]
@@ -33,6 +34,7 @@ pub mod meta;
 pub mod open;
 pub mod overlay;
 pub mod plan;
+pub mod read_only;
 pub mod resync;
 pub mod snapshot;
 pub mod store;

@@ -18,6 +18,7 @@ mod plan_memory;
 mod plan_model;
 mod plan_readdir;
 mod plan_rules;
+mod read_only;
 mod record_codec;
 mod recorded;
 mod store_beside;

@@ -1,30 +1,36 @@
 //! `holdfast check --store`: checks the store of one stopped node, without a daemon or peers.
 //!
-//! It first applies the committed log entries after the checkpoint, as the daemon would at its next start. Until then,
-//! the data files and their checksums may be from different moments. It then verifies the metadata, its digest and
-//! every block, and looks for data files that belong to no inode.
+//! It first applies the log entries after the checkpoint. Until then, the data files and their checksums may be from
+//! different moments. It then verifies the metadata, its digest and every block, and looks for data files that belong to
+//! no inode.
+//!
+//! Only a repair changes the store. It applies only the entries that are known to be committed, because a leader may
+//! replace the others. A check without repair applies the whole log, in memory (see `holdfast_storage::read_only`).
 
 use std::collections::HashSet;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use holdfast_storage::apply::Applier;
-use holdfast_storage::disk::Disk as _;
+use holdfast_storage::data;
 use holdfast_storage::disk::real::RealDisk;
+use holdfast_storage::disk::{Disk, OpenHow};
 use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::scrub;
 use holdfast_storage::integrity::verify::{self, Report};
-use holdfast_storage::meta::Meta as _;
+use holdfast_storage::meta::Meta;
 use holdfast_storage::meta::digest;
 use holdfast_storage::meta::key;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::open::{self, Opened};
+use holdfast_storage::read_only;
 use holdfast_storage::store::checkpoint;
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{BLOCK, Ino, LogIndex};
 
-use crate::export::{files_changed_after, lock, redo};
+use crate::export::stopped_store::{files_changed_after, lock, redo};
 use crate::words::{bytes, count};
 use crate::{Observer, escape, paths};
 
@@ -32,8 +38,6 @@ use crate::{Observer, escape, paths};
 const ASIDE: &str = "set-aside";
 /// The most problems that are described. Further ones are only counted.
 const SHOWN: u64 = 200;
-
-type Store = Opened<RealDisk, Rocks>;
 
 pub struct Checked {
     /// The log index as of which the store was checked.
@@ -50,9 +54,28 @@ pub struct Checked {
 /// Checks the store in `directory`. Unless `quiet` is set, each problem is reported to the observer when it is found.
 pub fn run(directory: &Path, repair: bool, quiet: bool, observer: &dyn Observer) -> anyhow::Result<Checked> {
     let _store_lock = lock(directory)?;
-    let opened = open_store(directory, observer)?;
+    let cannot_open = || format!("opening the store directory {}", escape::path(directory));
+    let disk = RealDisk::open_read_only(directory).with_context(cannot_open)?;
+    let identity = identify(directory, &disk, observer)?;
+    let meta = directory.join("meta");
+    if repair {
+        let disk = RealDisk::open(directory).with_context(cannot_open)?;
+        let opened = open::open_to_read(disk, Rocks::open(&meta)?, identity)?;
+        return check(&opened, directory, repair, quiet, observer);
+    }
+    let opened = read_only::open(disk, Rocks::open_read_only(&meta)?, identity)?;
+    check(&opened, directory, repair, quiet, observer)
+}
+
+fn check<D: Disk, M: Meta>(
+    opened: &Opened<D, M>,
+    directory: &Path,
+    repair: bool,
+    quiet: bool,
+    observer: &dyn Observer,
+) -> anyhow::Result<Checked> {
     let mut checker = Checker {
-        opened: &opened,
+        opened,
         directory,
         repair,
         quiet,
@@ -78,16 +101,15 @@ pub fn run(directory: &Path, repair: bool, quiet: bool, observer: &dyn Observer)
     })
 }
 
-fn open_store(directory: &Path, observer: &dyn Observer) -> anyhow::Result<Store> {
-    let disk = RealDisk::open(directory)
-        .with_context(|| format!("opening the store directory {}", escape::path(directory)))?;
+/// Reports whose store the directory has.
+fn identify(directory: &Path, disk: &RealDisk, observer: &dyn Observer) -> anyhow::Result<Identity> {
     if !directory.join("meta").is_dir() {
         bail!(
             "{} is not a complete store: the directory `meta` is missing",
             escape::path(directory)
         );
     }
-    let Some(identity) = Identity::read(&disk)? else {
+    let Some(identity) = Identity::read(disk)? else {
         bail!(
             "there is no store in {}; pass the directory that `store.path` names in the configuration",
             escape::path(directory)
@@ -97,12 +119,11 @@ fn open_store(directory: &Path, observer: &dyn Observer) -> anyhow::Result<Store
         "store of node {} of the cluster with id {}",
         identity.node, identity.cluster
     ));
-    let meta = Rocks::open(&directory.join("meta"))?;
-    Ok(open::open_to_read(disk, meta, identity)?)
+    Ok(identity)
 }
 
-struct Checker<'a> {
-    opened: &'a Store,
+struct Checker<'a, D: Disk, M: Meta> {
+    opened: &'a Opened<D, M>,
     directory: &'a Path,
     repair: bool,
     /// True if the caller prints one report at the end, so problems are not reported when they are found.
@@ -121,7 +142,7 @@ struct Checker<'a> {
     bytes: u64,
 }
 
-impl Report for Checker<'_> {
+impl<D: Disk, M: Meta> Report for Checker<'_, D, M> {
     fn wrong(&mut self, what: String) {
         self.problems += 1;
         if self.problems > SHOWN {
@@ -141,7 +162,7 @@ impl Report for Checker<'_> {
     }
 }
 
-impl Checker<'_> {
+impl<D: Disk, M: Meta> Checker<'_, D, M> {
     fn show_progress(&self, what: &str) {
         let total = self.keys_total.max(self.keys);
         self.observer.progress(
@@ -167,7 +188,7 @@ impl Checker<'_> {
             recovered
                 .torn
                 .as_ref()
-                .map_or_else(String::new, |torn| format!("; a torn write was truncated: {torn}"))
+                .map_or_else(String::new, |torn| format!("; the log ends with a torn write: {torn}"))
         ));
         if let Some(passed) = &recovered.passed {
             self.observer.note(&format!(
@@ -183,12 +204,16 @@ impl Checker<'_> {
 
         // Bring the store to a known log index. A resynced store is consistent only from the entry at which its resync
         // ended.
-        self.at = redo(self.opened, Err)?;
+        let mut applier = redo(self.opened, Err)?;
+        if !self.repair {
+            applier.replay(&log.reader(), recovered.last)?;
+        }
+        self.at = self.opened.store.applied();
         let consistent_from = self.opened.identity.joined;
         if self.at < consistent_from {
             bail!(
-                "this store was resynced and is consistent only from log entry {consistent_from}, but its log is committed \
-                 only up to {}; start the daemon and let it catch up first",
+                "this store was resynced and is consistent only from log entry {consistent_from}, but its log can be \
+                 applied only up to {}; start the daemon and let it catch up first",
                 self.at
             );
         }
@@ -296,6 +321,11 @@ impl Checker<'_> {
             return Ok(());
         };
         if self.uncertain_files.contains(&ino) || self.opened.store.meta.get(&key::inode(ino))?.is_some() {
+            return Ok(());
+        }
+        // Without a repair, a file that the log has deleted is gone only in memory.
+        let opened = self.opened.store.data.disk().open(&data::path(ino), OpenHow::default());
+        if file.ends_with(data::path(ino)) && opened.is_err_and(|error| error.kind() == ErrorKind::NotFound) {
             return Ok(());
         }
         self.wrong(format!(

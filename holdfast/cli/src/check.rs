@@ -52,7 +52,7 @@ pub struct Check {
     /// Repair a divergent replica from the two that agree. With --store, make the repairs that need no peer
     #[arg(long)]
     repair: bool,
-    /// Verify the metadata and checksums in the store of a stopped node instead. This replays its log
+    /// Verify the metadata and checksums in the store of a stopped node instead. Only --repair changes it
     #[arg(long, value_name = "DIR", conflicts_with_all = ["quick", "full", "max_ranges", "socket", "config"])]
     store: Option<PathBuf>,
     #[command(flatten)]

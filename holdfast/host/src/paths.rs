@@ -4,8 +4,10 @@ use crate::escape::escape;
 use bytes::Bytes;
 use holdfast_beneath::is_too_deep;
 use holdfast_storage::RealStore;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::meta::Meta;
 use holdfast_storage::plan::op::Refusal;
-use holdfast_storage::store::ReadError;
+use holdfast_storage::store::{ReadError, Store};
 use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -19,13 +21,17 @@ const DEEPEST: usize = 100_000;
 
 /// Returns the path of an inode, relative to the root. A file is looked up only in the directory in which it got its
 /// first name or into which it was last renamed. A path that is too deep ends with `/...` at that depth.
-pub fn path(store: &RealStore, ino: Ino) -> Result<String, ReadError> {
+pub fn path<D: Disk, M: Meta>(store: &Store<D, M>, ino: Ino) -> Result<String, ReadError> {
     path_while(store, ino, &|_| true)
 }
 
 /// Like `path`. `may_go_on` gets the number of entries in each page that is read, and the search fails once it returns
 /// false.
-pub fn path_while(store: &RealStore, ino: Ino, may_go_on: &dyn Fn(usize) -> bool) -> Result<String, ReadError> {
+pub fn path_while<D: Disk, M: Meta>(
+    store: &Store<D, M>,
+    ino: Ino,
+    may_go_on: &dyn Fn(usize) -> bool,
+) -> Result<String, ReadError> {
     let mut chain = Vec::new();
     let mut at = ino;
     while at != Ino::ROOT {
@@ -83,7 +89,12 @@ pub fn of_files(store: &RealStore, files: &[Ino], most: usize) -> (Vec<String>, 
     (found, unfound)
 }
 
-fn name(store: &RealStore, directory: Ino, of: Ino, may_go_on: &dyn Fn(usize) -> bool) -> Result<Bytes, ReadError> {
+fn name<D: Disk, M: Meta>(
+    store: &Store<D, M>,
+    directory: Ino,
+    of: Ino,
+    may_go_on: &dyn Fn(usize) -> bool,
+) -> Result<Bytes, ReadError> {
     let mut after = 0;
     loop {
         let page = store.readdir(directory, after, PAGE)?;

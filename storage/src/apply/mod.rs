@@ -121,7 +121,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     }
 
     /// Applies the entries of a log up to `last`.
-    pub(crate) fn replay(&mut self, log: &LogReader<D>, last: LogIndex) -> Result<(), StoreError> {
+    pub fn replay(&mut self, log: &LogReader<D>, last: LogIndex) -> Result<(), StoreError> {
         while self.store.applied() < last {
             let read = log.read_to_apply(self.store.applied().next(), last.next(), REPLAY_BYTES)?;
             let entries = read.into_iter().map(|entry| Committed {

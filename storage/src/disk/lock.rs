@@ -37,11 +37,12 @@ impl StoreLock {
     /// Locks the store. Fails with `WouldBlock` if a running process has the lock. If the previous owner has died,
     /// waits until its writes have completed.
     pub fn acquire(store: &Path) -> io::Result<Self> {
-        let file = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(store.join("lock"))?;
+        let path = store.join("lock");
+        let file = match OpenOptions::new().create(true).truncate(false).write(true).open(&path) {
+            // An export may have to read a volume that the kernel has made read-only after an error.
+            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => File::open(&path)?,
+            file => file?,
+        };
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         let directory = Arc::new(File::open(store)?);
         if flock(&directory, FlockOperation::NonBlockingLockExclusive).is_err() {

@@ -28,6 +28,7 @@ pub struct RealDisk {
 struct Root {
     path: PathBuf,
     folder: File,
+    is_writable: bool,
 }
 
 #[derive(Debug)]
@@ -39,6 +40,17 @@ pub struct RealFile {
 impl RealDisk {
     /// Opens the directory `root`, which must exist.
     pub fn open(root: &Path) -> io::Result<Self> {
+        let is_writable = true;
+        Self::open_as(root, is_writable)
+    }
+
+    /// Works like `open`, but files are opened only for reading, so the volume may be mounted read-only.
+    pub fn open_read_only(root: &Path) -> io::Result<Self> {
+        let is_writable = false;
+        Self::open_as(root, is_writable)
+    }
+
+    fn open_as(root: &Path, is_writable: bool) -> io::Result<Self> {
         let folder = File::open(root)?;
         if !folder.metadata()?.is_dir() {
             return Err(io::Error::from(io::ErrorKind::NotADirectory));
@@ -47,6 +59,7 @@ impl RealDisk {
             root: Arc::new(Root {
                 path: root.to_owned(),
                 folder,
+                is_writable,
             }),
         })
     }
@@ -73,7 +86,7 @@ impl Disk for RealDisk {
         let mut options = OpenOptions::new();
         options
             .read(true)
-            .write(true)
+            .write(self.root.is_writable)
             .create(how.create)
             .truncate(false)
             .mode(0o600)

@@ -33,6 +33,14 @@ impl Corruption {
         Self { folder, why }
     }
 
+    /// Like `load`, but further corruption is not recorded.
+    pub(super) fn load_read_only(folder: &Path) -> Self {
+        Self {
+            folder: None,
+            ..Self::load(folder)
+        }
+    }
+
     pub(super) fn why(&self) -> Option<&str> {
         self.why.get().map(String::as_str)
     }

@@ -78,6 +78,18 @@ impl Rocks {
         Self::open_or(folder, create)
     }
 
+    /// Opens an existing database without changing any of its files. Every write fails.
+    pub fn open_read_only(folder: &Path) -> Result<Self, StoreError> {
+        let corruption = Arc::new(Corruption::load_read_only(folder));
+        Self::read_only(folder, folder.join(COPY)).map(|rocks| Self { corruption, ..rocks })
+    }
+
+    fn read_only(folder: &Path, copy: PathBuf) -> Result<Self, StoreError> {
+        let error_if_log_file_exists = false;
+        let opened = rocksdb::DB::open_for_read_only(&Self::options(), folder, error_if_log_file_exists);
+        Self::new(opened, folder, copy)
+    }
+
     fn open_or(folder: &Path, create: bool) -> Result<Self, StoreError> {
         let mut options = Self::options();
         options.create_if_missing(create);
@@ -239,9 +251,7 @@ impl Meta for Rocks {
         if !exists.map_err(StoreError::disk("looking for", "meta/kept"))? {
             return Ok(None);
         }
-        let error_if_log_file_exists = false;
-        let opened = rocksdb::DB::open_for_read_only(&Self::options(), &self.copy, error_if_log_file_exists);
-        Self::new(opened, &self.copy, self.copy.clone()).map(Some)
+        Self::read_only(&self.copy, self.copy.clone()).map(Some)
     }
 
     fn remove_copy(&self) -> Result<(), StoreError> {

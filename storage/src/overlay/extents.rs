@@ -21,7 +21,7 @@ struct Extent {
 
 /// The extents, by the offset at which they start.
 #[derive(Default)]
-pub(super) struct Extents(BTreeMap<u64, Extent>);
+pub(crate) struct Extents(BTreeMap<u64, Extent>);
 
 impl Extents {
     pub(super) fn is_empty(&self) -> bool {
@@ -35,7 +35,7 @@ impl Extents {
     }
 
     /// Adds an extent, which replaces any older data in its range.
-    pub(super) fn put(&mut self, index: LogIndex, from: u64, to: u64, data: Option<Bytes>) {
+    pub(crate) fn put(&mut self, index: LogIndex, from: u64, to: u64, data: Option<Bytes>) {
         if from >= to {
             return;
         }
@@ -76,7 +76,7 @@ impl Extents {
     }
 
     /// Returns the parts of the extents that lie between two offsets, in order.
-    pub(super) fn pieces(&self, from: u64, to: u64) -> Vec<Piece> {
+    pub(crate) fn pieces(&self, from: u64, to: u64) -> Vec<Piece> {
         let before = self.0.range(..from).next_back().filter(|(_, extent)| extent.to > from);
         before
             .into_iter()

@@ -14,7 +14,7 @@ use crate::meta::key::{self, Key};
 use crate::types::{Ino, LogIndex};
 use bytes::Bytes;
 use cuts::Cuts;
-use extents::Extents;
+pub(crate) use extents::Extents;
 pub use extents::Piece;
 use keys::Keys;
 pub use keys::Known;

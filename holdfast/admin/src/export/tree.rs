@@ -13,13 +13,13 @@ use std::path::Path;
 
 use anyhow::Context;
 use holdfast_beneath::{Node, RootedPath, TooDeep, is_too_deep};
-use holdfast_storage::RealStore;
 use holdfast_storage::error::chain;
 use holdfast_storage::meta::record::{Child, Inode, Xattrs};
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{BLOCK, Ino, Time};
 use rustix::fs::{FileType, Timespec, Timestamps};
 
+use super::stopped_store::ReadOnlyStore;
 use crate::{Observer, escape};
 
 /// The number of bytes that are read at once.
@@ -50,7 +50,7 @@ struct BadBlocks {
 }
 
 pub(super) struct Tree<'a> {
-    store: &'a RealStore,
+    store: &'a ReadOnlyStore,
     out: &'a RootedPath,
     /// The files that the omitted log entries may have changed.
     uncertain_files: HashSet<Ino>,
@@ -62,7 +62,7 @@ pub(super) struct Tree<'a> {
 
 impl<'a> Tree<'a> {
     pub(super) fn new(
-        store: &'a RealStore,
+        store: &'a ReadOnlyStore,
         out: &'a RootedPath,
         uncertain_files: HashSet<Ino>,
         observer: &'a dyn Observer,

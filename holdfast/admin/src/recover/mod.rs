@@ -27,7 +27,7 @@ pub use self::statement::describe_last_heard;
 use self::statement::{next_steps, others, statement};
 use crate::clock::Clock;
 use crate::escape;
-use crate::export::lock;
+use crate::export::stopped_store::lock;
 use crate::kept::{self, KeptStore};
 
 /// This file in the store's directory has one line for the beginning of a recovery, and one for its end.

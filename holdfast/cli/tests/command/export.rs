@@ -1,5 +1,6 @@
 //! `holdfast export`: each test builds a store without a cluster, and compares the exported tree with what it wrote.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
@@ -269,7 +270,7 @@ fn everything_in_a_store_is_exported() {
         said.contains(&format!("as of log entry {last}")) && said.contains("2 directories"),
         "{said}"
     );
-    assert!(!complaint.contains("omitted"), "{complaint}");
+    assert!(!complaint.contains("are included"), "{complaint}");
 
     let out = folder.path().join("out");
     let file = out.join("dir/file");
@@ -322,31 +323,77 @@ fn everything_in_a_store_is_exported() {
     assert!(folder.path().join("store/clean-stop").exists());
 }
 
-#[test]
-fn after_a_crash_the_committed_entries_are_redone_and_later_ones_left_out() {
-    assert_root();
+/// Leaves a store as a power failure does. Its node knows that the entries up to 7 are committed, and has two more.
+fn crashed_node() -> Node {
     let mut node = Node::new();
     let file = node.create(Ino::ROOT, "file", libc::S_IFREG | 0o644, 0, "");
-    node.append(2);
-    node.apply(2);
+    let deleted = node.create(Ino::ROOT, "deleted", libc::S_IFREG | 0o644, 0, "");
+    node.write(deleted, 0, vec![b'd'; 5000]);
+    node.append(4);
+    node.apply(4);
     checkpoint::run(&node.opened.store).unwrap();
     node.write(file, 0, vec![b'a'; 5000]);
-    node.write(file, 100, vec![b'b'; 50]);
-    node.append(4);
+    node.do_it(&Op::Unlink {
+        parent: Ino::ROOT,
+        name: "deleted".into(),
+        caller: Caller {
+            uid: 0,
+            gid: 0,
+            umask: 0,
+        },
+    });
+    node.do_it(&Op::Reap { ino: deleted });
+    node.append(7);
     // This write reached the data file, but the crash lost its metadata, which was only in memory.
     node.opened.store.data.write_any(file, &[b'a'; 3000], 0).unwrap();
-    node.create(Ino::ROOT, "unknown", libc::S_IFREG | 0o644, 0, "");
-    node.append(4);
-    let (folder, (code, said, complaint)) = node.export();
+    node.write(file, 100, vec![b'b'; 50]);
+    node.create(Ino::ROOT, "last", libc::S_IFREG | 0o644, 0, "");
+    node.append(7);
+    node
+}
+
+#[test]
+fn after_a_crash_the_whole_log_is_exported_and_uncertain_entries_are_named() {
+    assert_root();
+    let (folder, (code, said, complaint)) = crashed_node().export();
     assert_eq!(code, 0, "{complaint}");
-    assert!(said.contains("as of log entry 4"), "{said}");
-    assert!(complaint.contains("log entries 5 to 5 are omitted"), "{complaint}");
+    assert!(said.contains("as of log entry 9"), "{said}");
+    assert!(complaint.contains("log entries 8 to 9 are included"), "{complaint}");
     let content = fs::read(folder.path().join("out/file")).unwrap();
     assert_eq!(
         (content.len(), content[99], content[100], content[150]),
         (5000, b'a', b'b', b'a')
     );
-    assert!(!folder.path().join("out/unknown").exists());
+    assert!(folder.path().join("out/last").exists() && !folder.path().join("out/deleted").exists());
+}
+
+/// Returns each path below a directory with its change time, and with its content if it is a file.
+fn tree(directory: &Path) -> BTreeMap<PathBuf, (i64, i64, Option<Vec<u8>>)> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        let metadata = path.metadata().unwrap();
+        if metadata.is_dir() {
+            found.extend(tree(&path));
+        }
+        let content = fs::read(&path).ok();
+        found.insert(path, (metadata.ctime(), metadata.ctime_nsec(), content));
+    }
+    found
+}
+
+#[test]
+fn neither_an_export_nor_a_check_changes_the_store() {
+    assert_root();
+    let node = crashed_node();
+    drop((node.applier, node.opened));
+    let before = tree(&node.store);
+    let (code, _, complaint) = export(node.folder.path());
+    assert_eq!(code, 0, "{complaint}");
+    assert!(tree(&node.store) == before, "the export has changed the store");
+    let (code, said, complaint) = holdfast(&["check".as_ref(), "--store".as_ref(), at(&node.store)]);
+    assert_eq!(code, 0, "{said}{complaint}");
+    assert!(tree(&node.store) == before, "the check has changed the store");
 }
 
 #[test]

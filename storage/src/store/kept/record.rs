@@ -16,7 +16,7 @@ pub struct KeptRecord {
     pub last: LogIndex,
     pub(crate) last_term: Term,
     /// The last entry that the node knew to be committed.
-    pub(crate) committed: LogIndex,
+    pub committed: LogIndex,
     /// The highest term that the node knew, and its vote in that term.
     pub term: Term,
     pub(crate) vote: u64,

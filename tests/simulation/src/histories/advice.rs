@@ -2,7 +2,7 @@
 //!
 //! The operator exports a store only if status reports stranded writes for it, and never empties a store that is empty.
 
-use super::export::{Extent, Writes, found_in, writes_of};
+use super::export::{Writes, found_in, writes_of};
 use super::ledger::WRITES_STAY;
 use super::play::{Driver, NODES, others};
 use crate::clock::SECOND;
@@ -123,7 +123,7 @@ impl Driver<'_> {
         }
         self.shut_down(id);
         self.world.tell(&format!("the operator exports n{id}"));
-        writes_of(self.machine(id), &self.ledger.acknowledged, Extent::Export)
+        writes_of(self.machine(id), &self.ledger.acknowledged)
     }
 
     /// Follows "Two nodes are lost" with the store that has the most writes, or else "All stores are lost".

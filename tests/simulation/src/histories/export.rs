@@ -2,8 +2,7 @@
 
 use crate::Store;
 use crate::machine::Machine;
-use holdfast_replicator::internal::never_rejoins;
-use holdfast_storage::apply::{Applier, Committed};
+use holdfast_storage::apply::Applier;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::open;
 use holdfast_storage::resync::is_copying;
@@ -18,22 +17,14 @@ pub(super) fn file_name(write: u64) -> String {
     format!("w{write}")
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Extent {
-    /// What `holdfast export` writes.
-    Export,
-    /// What `holdfast recover` keeps, which is the whole log.
-    Log,
-}
-
 /// Returns those of the `known` writes that the store has. A store that is being resynced has none.
-pub(super) fn writes_of(machine: &Machine, known: &Writes, extent: Extent) -> Writes {
+pub(super) fn writes_of(machine: &Machine, known: &Writes) -> Writes {
     let applied = machine
         .replica()
         .filter(|it| it.is_redone() && it.store.applied().0 == it.core().last());
     match applied {
-        Some(replica) if extent == Extent::Log => found_in(&replica.store, known),
-        _ => replay(machine, known, extent).expect("the disks of this driver do not fail"),
+        Some(replica) => found_in(&replica.store, known),
+        None => replay(machine, known).expect("the disks of this driver do not fail"),
     }
 }
 
@@ -42,29 +33,13 @@ pub(super) fn found_in(store: &Store, known: &Writes) -> Writes {
     known.iter().copied().filter(exists).collect()
 }
 
-fn replay(machine: &Machine, known: &Writes, extent: Extent) -> Result<Writes, StoreError> {
+/// Applies the whole log, as `holdfast export` and `holdfast recover` do.
+fn replay(machine: &Machine, known: &Writes) -> Result<Writes, StoreError> {
     let (disk, meta) = (machine.disk.fork(), machine.meta.fork());
     let Some(identity) = Identity::read(&disk)?.filter(|_| is_copying(&disk).is_ok_and(|is| !is)) else {
         return Ok(Writes::new());
     };
-    let is_whole = extent == Extent::Log || never_rejoins(&disk, &identity)?;
     let opened = open::open_to_read(disk, meta, identity)?;
-    let (store, recovered) = (&opened.store, &opened.recovered);
-    let committed = recovered.hard_state.commit.max(open::stored(store)?);
-    let last = if is_whole {
-        recovered.last
-    } else {
-        committed.min(recovered.last)
-    };
-    let mut applier = Applier::new(store.clone(), opened.redo)?;
-    while store.applied() < last {
-        let read = (opened.log.reader()).read_to_apply(store.applied().next(), last.next(), usize::MAX)?;
-        let entries = read.into_iter().map(|entry| Committed {
-            index: entry.index,
-            term: entry.term,
-            data: entry.data,
-        });
-        applier.apply(&Vec::from_iter(entries))?;
-    }
-    Ok(found_in(store, known))
+    Applier::new(opened.store.clone(), opened.redo)?.replay(&opened.log.reader(), opened.recovered.last)?;
+    Ok(found_in(&opened.store, known))
 }

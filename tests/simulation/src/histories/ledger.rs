@@ -1,7 +1,7 @@
 //! The driver's own record of what has happened, and the checks against it.
 
 use super::contest::{Bounds, Meeting, SAMPLES_PER_SECOND, Samples};
-use super::export::{Extent, Writes, writes_of};
+use super::export::{Writes, writes_of};
 use crate::clock::SECOND;
 use crate::machine::Machine;
 use crate::world::World;
@@ -68,7 +68,7 @@ impl Ledger {
     }
 
     pub(super) fn writes(&self, world: &World, id: u64) -> Writes {
-        writes_of(&world.machines[id as usize - 1], &self.acknowledged, Extent::Log)
+        writes_of(&world.machines[id as usize - 1], &self.acknowledged)
     }
 
     /// Call this after an action that replaces a store. A release without an ancestry cannot protect its own.
