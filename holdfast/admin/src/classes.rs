@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use holdfast_beneath::{Node, RootedPath, TooDeep, Walk, is_too_deep};
+use holdfast_storage::meta::class::{Class, is_call_record};
 
 use crate::error::{Error, Result};
 use crate::{Observer, escape};
@@ -59,7 +60,7 @@ pub struct Applied {
 }
 
 /// Gives everything below the directory `top` this class. `own` has the inode numbers of the directories that keep a
-/// class of their own. They are left out, with all that is below them.
+/// class of their own. They are left out, with all that is below them. So are call records, if the class is `logs`.
 pub fn apply_below(top: &RootedPath, class: &str, own: &HashSet<u64>, observer: &dyn Observer) -> Result<Applied> {
     let failed = |error| explain(&top.path(), error);
     let mut applied = Applied::default();
@@ -69,6 +70,10 @@ pub fn apply_below(top: &RootedPath, class: &str, own: &HashSet<u64>, observer: 
         let (path, _) = entry.map_err(failed)?;
         if is_too_deep(path.relative()) {
             applied.too_deep.get_or_insert_with(|| TooDeep::at(&path.path()));
+            continue;
+        }
+        let name = path.relative().file_name().unwrap_or_default();
+        if class == Class::Logs.name() && is_call_record(name.as_encoded_bytes()) {
             continue;
         }
         let apply = |node: Node| match node.metadata()? {
