@@ -23,7 +23,7 @@ pub fn write_all(files: &[(&Path, &[u8], u32)]) -> io::Result<()> {
 }
 
 /// Replaces the contents of an existing file. It keeps its owner and mode, and a link to it stays a link.
-pub(crate) fn rewrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn rewrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let path = fs::canonicalize(path)?;
     install(write_like(&path, &temporary(&path), bytes, |mode| mode), &[&path])
 }

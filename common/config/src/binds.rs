@@ -33,8 +33,13 @@ impl Mounts {
     }
 
     pub(crate) fn has_one_at(&self, directory: &Path) -> bool {
+        self.device_at(directory).is_some()
+    }
+
+    /// Returns the `Mount::device` of the mount at this directory.
+    pub fn device_at(&self, directory: &Path) -> Option<u32> {
         let point = resolve_parent(directory);
-        self.0.iter().any(|it| it.point == point)
+        self.0.iter().find(|it| it.point == point).map(Mount::device)
     }
 
     /// Returns true if `directory` is a bind of the same path in the file system that is now mounted at `mount`.
@@ -69,19 +74,45 @@ pub fn detach_dead(directories: &[PathBuf]) -> io::Result<()> {
     Ok(())
 }
 
-/// Detaches all mounts of Holdfast's file system at this directory.
+/// Detaches all mounts of Holdfast's file system at this directory. Their jobs of `holdfast if-active` are killed first,
+/// because they would go on with the local directory.
 pub fn detach(directory: &Path) -> io::Result<()> {
     let point = resolve_parent(directory);
-    let is_bound = || io::Result::Ok(Mounts::read()?.0.iter().any(|it| it.point == point));
-    while is_bound()? {
+    let device = || io::Result::Ok(Mounts::read()?.device_at(&point));
+    while let Some(bound) = device()? {
+        holdfast_system::jobs::end(bound);
         // vip-agent and the daemon both detach binds, so an error counts only if the bind is still there.
         if let Err(error) = unmount(&point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
-            && is_bound()?
+            && device()?.is_some()
         {
             return Err(error.into());
         }
     }
     Ok(())
+}
+
+/// Returns the file next to the daemon's socket, or to vip-agent's directory, that lists the mount and the binds.
+fn list_file(neighbour: &Path) -> PathBuf {
+    neighbour.with_extension("directories")
+}
+
+/// Publishes the mount and the binds, so that a user who can read neither the configuration nor the status can tell
+/// whether this node has the PBX's data. `None` means that the cluster has no PBX.
+pub fn write_list(agent_directory: &Path, directories: Option<&[PathBuf]>) -> io::Result<()> {
+    let lines = directories.into_iter().flatten();
+    let text = String::from_iter(lines.map(|directory| format!("{}\n", directory.display())));
+    let file = list_file(agent_directory);
+    if std::fs::read_to_string(&file).unwrap_or_default() == text {
+        return Ok(());
+    }
+    crate::atomic_file::write(&file, text.as_bytes(), 0o644)
+}
+
+/// Returns the mount and the binds of `write_list`, if there are any.
+pub fn read_list(socket: &Path) -> Option<(PathBuf, Vec<PathBuf>)> {
+    let text = std::fs::read_to_string(list_file(socket)).ok()?;
+    let mut lines = text.lines().map(PathBuf::from);
+    Some((lines.next()?, lines.collect()))
 }
 
 /// Returns true if the path is on a FUSE file system that has ended.

@@ -7,6 +7,7 @@ pub mod accounts;
 pub mod directories;
 pub mod docker;
 pub mod interfaces;
+pub mod jobs;
 pub mod links;
 pub mod mounts;
 pub mod processes;

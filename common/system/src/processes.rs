@@ -101,6 +101,17 @@ impl Process {
         ids.split_whitespace().nth(1)?.parse().ok()
     }
 
+    /// Returns the id of the parent process.
+    pub fn parent(&self) -> Option<i32> {
+        let status = self.text("status");
+        status
+            .lines()
+            .find_map(|line| line.strip_prefix("PPid:"))?
+            .trim()
+            .parse()
+            .ok()
+    }
+
     pub fn cgroups(&self) -> Cgroups {
         Cgroups(self.text("cgroup").split(['/', '\n']).map(str::to_owned).collect())
     }

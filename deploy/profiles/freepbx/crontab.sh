@@ -2,7 +2,7 @@
 # Installs the replicated crontab of the user asterisk on the active node, and replicates each change to it.
 #
 # A node that loses its power cannot remove the crontab. So the jobs get a shell that runs them only where the replicated
-# copy is visible. That also works after `holdfast leave`.
+# copy is visible, and that a failover kills. `holdfast leave` removes that shell from the crontab.
 set -euo pipefail
 copy=/var/lib/asterisk/holdfast.crontab
 shell=/usr/local/sbin/holdfast-cron-shell
@@ -24,6 +24,7 @@ install -D /dev/stdin "$shell" <<END
 #!/bin/sh
 # Written by Holdfast. Runs a cron job only on the server that has the PBX's data.
 export SHELL="\${HOLDFAST_SHELL:-/bin/sh}"
+holdfast if-active --shell 2>/dev/null
 [ ! -e $copy ] || exec "\$SHELL" "\$@"
 END
 

@@ -1,7 +1,7 @@
 //! Controls the kernel's FUSE connection of a mount. Aborting the connection immediately releases all processes that
 //! are blocked on the mount. Unmounting alone does not.
 
-use crate::lifecycle::mount_table::Entry;
+use crate::lifecycle::mount_table::{self, Entry};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use std::fs::{self, File};
@@ -61,8 +61,16 @@ pub(crate) fn abort_file(number: u32) -> io::Result<File> {
 }
 
 /// Detaches the mount from its path. `MNT_FORCE` also aborts the connection, in case the FUSE control file system is
-/// missing.
+/// missing. The mount's jobs of `holdfast if-active` are killed first, because they would go on with an empty directory.
 pub(crate) fn detach(path: &Path) -> io::Result<()> {
+    if let Ok(Some(entry)) = mount_table::on(path)
+        && let processes @ 1.. = holdfast_system::jobs::end(entry.device())
+    {
+        warn!(
+            processes,
+            "killed the jobs of `holdfast if-active`, because the mount has ended"
+        );
+    }
     Ok(unmount(
         path,
         UnmountFlags::FORCE | UnmountFlags::DETACH | UnmountFlags::NOFOLLOW,

@@ -1,16 +1,23 @@
 //! `holdfast if-active`: runs a command only on the active node. All nodes can then schedule the same job, and it runs
-//! only where the files are.
+//! only where the files are. `holdfast_system::jobs` explains how the job ends with the mount.
 
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
+use holdfast_config::binds::{Mounts, read_list};
 use holdfast_daemon::host::leaving::{self, Left};
-use holdfast_proto::control::{NodeStatusRequest, Role};
+use holdfast_daemon::report::internal::Key;
+use holdfast_daemon::report::{Kind, procedures};
+use holdfast_proto::control::{NodeStatus, NodeStatusRequest, Role};
+use holdfast_system::{jobs, mounts};
+use rustix::fs::{StatVfsMountFlags, statvfs};
+use rustix::process::{Pid, getppid};
 
 use crate::escape;
 use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
@@ -22,24 +29,48 @@ pub(crate) const FAILED: u8 = 255;
 /// Run a command only on the active node, for the site's own scheduled jobs
 ///
 /// On a standby, or if no daemon listens on the socket, it prints nothing and runs nothing. It does not ask whether the
-/// PBX runs. The role is checked once, so a job that is running during a failover loses its files, or sees the local directories. It needs root or the
-/// group holdfast.
+/// PBX runs. When this node stops being active, COMMAND is killed with all its processes, before it can see the local
+/// directories. A command of `holdfast` itself is not killed.
 ///
 /// Exit code: that of COMMAND, or 0 if it was not run. Without COMMAND: 0 on the active node, 1 elsewhere. 255 means
 /// that the role is unknown or that COMMAND could not be started.
 #[derive(Args)]
-#[command(after_help = "Example:\n  holdfast if-active -- /usr/local/bin/export-call-records")]
+#[command(after_help = "\
+Examples:
+  holdfast if-active -- /usr/local/bin/export-call-records
+  holdfast if-active --shell || exit 0; mysqldump pbx | gzip >/mnt/nas/pbx.sql.gz")]
 pub struct IfActive {
     /// The program and its arguments
     #[arg(value_name = "COMMAND", trailing_var_arg = true)]
     command: Vec<OsString>,
+    /// Treat the calling shell as the job, and kill it like a COMMAND. This is for a script or a whole line of a crontab
+    #[arg(long, conflicts_with = "command")]
+    shell: bool,
     #[command(flatten)]
     target: Target,
 }
 
+/// Where this server has the PBX's current data.
+#[derive(PartialEq)]
+enum Data {
+    Elsewhere,
+    /// The server has kept the PBX after `holdfast leave`.
+    Local,
+    Mounted(PathBuf),
+}
+
 impl IfActive {
     pub fn run(self) -> Result<ExitCode> {
-        match (self.command.split_first(), self.is_active()?) {
+        let is_active = match self.find_data()? {
+            Data::Elsewhere => false,
+            Data::Mounted(mount) if self.shell => self.tie(Some(calling_shell()?), &mount)?,
+            // Holdfast's own commands, such as a drill, must outlast the change of role that they cause.
+            Data::Mounted(mount) if self.command.first().is_some_and(|program| !is_holdfast(program)) => {
+                self.tie(None, &mount)?
+            }
+            Data::Local | Data::Mounted(_) => true,
+        };
+        match (self.command.split_first(), is_active) {
             (Some((program, arguments)), true) => {
                 Err(holdfast_system::program::unlimited(program).args(arguments).exec())
                     .with_context(|| format!("starting {}", escape::path(program)))
@@ -49,34 +80,97 @@ impl IfActive {
         }
     }
 
-    fn is_active(&self) -> Result<bool> {
+    /// Makes a process end with the mount. Returns false if the mount has ended already.
+    fn tie(&self, process: Option<Pid>, mount: &Path) -> Result<bool> {
+        let device = || anyhow::Ok(Mounts::read().context("reading the mount table")?.device_at(mount));
+        let Some(marked) = device()? else { return Ok(false) };
+        jobs::mark(process, marked).context("setting the job's limit on file locks, by which Holdfast finds it")?;
+        // Whoever has ended the mount before the mark did not find this job, so everything is checked again.
+        Ok(self.find_data()? == Data::Mounted(mount.to_owned()) && is_active_mount(mount) && device()? == Some(marked))
+    }
+
+    fn find_data(&self) -> Result<Data> {
         let socket = self.target.resolve()?;
-        // Without a daemon, only the server that has kept the PBX after `holdfast leave` counts as active.
-        if UnixStream::connect(&socket)
-            .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused))
-        {
-            let file = self
-                .target
-                .config
-                .clone()
-                .unwrap_or(holdfast_config::defaults::CONFIG_FILE.into());
-            return Ok(leaving::state(&file) == Some(Left::WithPbx) && !leaving::is_unfinished());
+        let refusal = UnixStream::connect(&socket).err().map(|error| error.kind());
+        if let Some(ErrorKind::NotFound | ErrorKind::ConnectionRefused | ErrorKind::PermissionDenied) = refusal {
+            let default = Path::new(holdfast_config::defaults::CONFIG_FILE);
+            return match leaving::state(self.target.config.as_deref().unwrap_or(default)) {
+                Some(Left::WithPbx) if !leaving::is_unfinished() => Ok(Data::Local),
+                None if refusal == Some(ErrorKind::PermissionDenied) => find_in_mount_table(&socket),
+                _ => Ok(Data::Elsewhere),
+            };
         }
         let status = block_on(async {
-            let daemon = Daemon::connect(socket).await?;
+            let daemon = Daemon::connect(socket.clone()).await?;
             daemon
                 .answer(ANSWER_WITHIN, daemon.client().get_node_status(NodeStatusRequest {}))
                 .await
         })?;
-        let is_active = status.role() == Role::Active && status.writable;
+        if status.role() != Role::Active || !status.writable || is_in_cut_over(&status) {
+            return Ok(Data::Elsewhere);
+        }
         // A job must not run on a directory whose bind mount is missing, because it would see the local files.
         let unbound = status.agent.iter().flat_map(|agent| &agent.unbound).next();
-        if is_active && let Some(directory) = unbound {
+        if let Some(directory) = unbound {
             bail!(
                 "this node is active, but {} does not show the replicated data; see `holdfast status`",
                 escape::path(directory)
             );
         }
-        Ok(is_active)
+        let lacks_agent = status.notices.iter().any(|notice| notice.id == Kind::AgentDisconnected);
+        if lacks_agent && read_list(&socket).is_some() {
+            return find_in_mount_table(&socket);
+        }
+        Ok(Data::Mounted(status.mount_path.into()))
     }
+}
+
+/// Returns true while a migration has stopped the PBX. Its directories may then be neither the old nor the new ones.
+fn is_in_cut_over(status: &NodeStatus) -> bool {
+    status.orders.as_ref().is_some_and(|orders| {
+        let running = procedures::of_node(orders, &status.name);
+        Key::Stop.in_force(orders).is_some() && running.iter().any(|progress| progress.command.starts_with("migrate"))
+    })
+}
+
+/// Decides without the daemon, by the directories that vip-agent has listed. This works for every user.
+fn find_in_mount_table(socket: &Path) -> Result<Data> {
+    let Some((mount, binds)) = read_list(socket) else {
+        let mut all = mounts::own().context("reading the mount table")?.into_iter();
+        ensure!(
+            !all.any(|mount| mount.is_holdfast() && is_active_mount(&mount.point)),
+            "vip-agent runs no PBX here, so this command needs root or the group holdfast"
+        );
+        return Ok(Data::Elsewhere);
+    };
+    let table = Mounts::read().context("reading the mount table")?;
+    let is_bound = |directory: &PathBuf| table.is_bound(directory, &mount);
+    if table.device_at(&mount).is_some() && binds.iter().all(is_bound) && is_active_mount(&mount) {
+        return Ok(Data::Mounted(mount));
+    }
+    Ok(Data::Elsewhere)
+}
+
+/// Returns true if Holdfast's mount at this path answers, and is not that of a standby. Being read-only does not tell,
+/// because a service's sandbox may cause that too.
+fn is_active_mount(mount: &Path) -> bool {
+    let of_standby = StatVfsMountFlags::RDONLY | StatVfsMountFlags::NOEXEC;
+    statvfs(mount).is_ok_and(|found| !found.f_flag.contains(of_standby))
+}
+
+fn is_holdfast(program: &OsString) -> bool {
+    Path::new(program).ends_with("holdfast")
+}
+
+/// Returns the parent process. It must be a shell, because all its children will be killed with it.
+fn calling_shell() -> Result<Pid> {
+    let is_shell = |parent: &Pid| {
+        let program = std::fs::read_link(format!("/proc/{}/exe", parent.as_raw_nonzero())).unwrap_or_default();
+        let name = program.to_string_lossy();
+        let name = name.trim_end_matches(" (deleted)");
+        !parent.is_init() && (name.ends_with("sh") || name.ends_with("/busybox"))
+    };
+    getppid()
+        .filter(is_shell)
+        .context("--shell: the caller is not a shell of this user. Name the job as COMMAND instead")
 }

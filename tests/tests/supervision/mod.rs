@@ -1,6 +1,7 @@
 //! The restart policy and the operator's commands, with real daemons and agents.
 
 mod containers;
+mod jobs;
 mod ocf;
 mod outcomes;
 mod planned_work;

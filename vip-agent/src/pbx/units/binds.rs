@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use holdfast_beneath::RootedPath;
-use holdfast_config::binds::{Mounts, detach, detach_dead, resolve_parent};
+use holdfast_config::binds::{Mounts, detach, detach_dead, resolve_parent, write_list};
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Unit, UnitControl, link_target};
 use holdfast_status::internal::Fault;
@@ -147,6 +147,9 @@ impl Binds {
     /// Mounts the missing binds of the chosen units. Returns the unit's name and a message for each failure.
     fn bind_missing(&self, is_chosen: impl Fn(&Unit) -> bool) -> Vec<(String, String)> {
         let _changing = lock(&self.changing);
+        if let Err(error) = self.publish() {
+            warn!(%error, "cannot list the replicated directories for `holdfast if-active`");
+        }
         let mut failures = Vec::new();
         let missing = self.missing(is_chosen);
         for (position, (unit, path)) in missing.iter().enumerate() {
@@ -165,6 +168,14 @@ impl Binds {
             warn!(%error, "cannot bring the binds up to date");
         }
         failures
+    }
+
+    fn publish(&self) -> io::Result<()> {
+        let Some(run) = self.marker.parent() else { return Ok(()) };
+        let binds = self.binds_of(|_| true).into_iter().map(|(_, path)| path);
+        let directories = Vec::from_iter(std::iter::once(self.mount.clone()).chain(binds));
+        let has_units = !lock(&self.units).is_empty();
+        write_list(run, has_units.then_some(&directories))
     }
 
     /// Mounts the replicated directory over the local one at `path`. Both directories are opened first and mounted by
