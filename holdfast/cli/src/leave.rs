@@ -88,7 +88,7 @@ impl Leave {
                 ))?;
             }
             say(
-                "Take `holdfast if-active` out of your jobs before you remove the package; see \"Uninstall\" in docs/install.md.",
+                "The cron jobs and timers now run here without Holdfast. Take `holdfast if-active` out of any script that they call.",
             )?;
         }
         Ok(())

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use holdfast_admin::migrate::{Data, jobs, projects};
+use holdfast_admin::migrate::{Data, projects};
 use holdfast_admin::procedures::Ended;
 use holdfast_admin::procedures::migrate::{Migration, NAME, add_directories, convert_links};
 use holdfast_admin::{import, internal, timers};
@@ -70,7 +70,7 @@ pub struct Migrate {
     /// Only check whether the migration can begin, and show its steps
     #[arg(long)]
     dry_run: bool,
-    /// Continue without the files that cannot be imported
+    /// Continue without the files that cannot be imported, and leave the jobs that cannot be guarded as they are
     #[arg(long)]
     accept: bool,
     /// Do not ask before the PBX is stopped, or before another Compose project that uses the data is taken in
@@ -295,9 +295,6 @@ impl Migrate {
                 notice.what, notice.advice
             )))?;
         }
-        jobs::warning(data.directories())
-            .iter()
-            .try_for_each(|line| say(line))?;
         let config = holdfast_config::load(&self.config)?;
         let status = local::run(internal::settled_status(&config))?;
         for lack in internal::lacks(&config, Some(&status)) {

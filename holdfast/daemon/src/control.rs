@@ -100,7 +100,12 @@ impl Control for ControlService {
     ) -> Result<Response<Configuration>, Status> {
         calling_peer_id(&self.local, &request, None)?;
         let file = self.local.config.file.clone();
-        let configuration = blocking(move || host::files::configuration(&file)).await?;
+        let read = move || {
+            let mut configuration = host::files::configuration(&file)?;
+            configuration.files.extend(holdfast_host::backup_key::files(&file));
+            anyhow::Ok(configuration)
+        };
+        let configuration = blocking(read).await?;
         let configuration = configuration.map_err(|error| Status::internal(format!("{error:#}")))?;
         let revision = self.local.live.current().cluster.revision;
         Ok(Response::new(Configuration {

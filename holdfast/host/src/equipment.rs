@@ -75,6 +75,7 @@ pub fn read(config: &Config) -> Result<Equipment> {
     Ok(Equipment {
         trees,
         firewall_services,
+        jobs: crate::jobs::export(config),
     })
 }
 
@@ -94,15 +95,16 @@ pub(crate) fn split(all: &Equipment) -> (Equipment, Equipment) {
         Equipment {
             trees: early,
             firewall_services: all.firewall_services.clone(),
+            jobs: all.jobs.clone(),
         },
         Equipment {
             trees: late,
-            firewall_services: Vec::new(),
+            ..Equipment::default()
         },
     )
 }
 
-/// Installs the files and firewall services, and returns a sentence about each change. `config` is this node's
+/// Installs the files, firewall services and jobs, and returns a sentence about each change. `config` is this node's
 /// configuration, and may still lack the units.
 pub fn install(config: &Config, equipment: &Equipment, may_replace: bool) -> Result<Vec<String>> {
     let mut notes = Vec::new();
@@ -156,5 +158,6 @@ pub fn install(config: &Config, equipment: &Equipment, may_replace: bool) -> Res
             notes.push(format!("Enabled the firewall service {name}."));
         }
     }
+    notes.extend(crate::jobs::install(config, &equipment.jobs, may_replace)?);
     Ok(notes)
 }

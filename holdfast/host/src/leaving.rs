@@ -133,6 +133,7 @@ fn rename(from: &Path, to: &Path) -> Result<()> {
 pub fn retire_standby(config: &Config) -> Result<()> {
     mark(config, Left::AsStandby)?;
     stop_holdfast(config)?;
+    crate::jobs::release(config, Left::AsStandby)?;
     services::disable(services::of(config.own_units()).rev())?;
     services::sync()?;
     let (mount, units) = (&config.mount.path, config.own_units());

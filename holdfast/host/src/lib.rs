@@ -4,6 +4,7 @@
 
 #[doc(hidden)]
 pub mod access;
+pub mod backup_key;
 pub mod backups;
 pub mod compared;
 #[doc(hidden)]
@@ -16,6 +17,7 @@ pub mod exposure;
 pub mod fail2ban;
 pub mod files;
 pub mod firewall;
+pub mod jobs;
 mod last_heard;
 pub mod leaving;
 pub mod likeness;

@@ -6,7 +6,6 @@
 //! set aside, or into a cluster that has units.
 
 mod data;
-pub mod jobs;
 pub(crate) mod left_behind;
 pub(crate) mod named_files;
 pub mod old_pbx;

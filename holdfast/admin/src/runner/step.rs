@@ -40,6 +40,11 @@ pub(crate) enum Action {
     Import,
     /// Examines again what the old PBX consists of and which parts run. The old PBX is the one before the migration.
     SurveyOldPbx,
+    /// Puts `holdfast if-active` in front of this server's cron jobs and timers that use the PBX's data.
+    GuardJobs,
+    UnguardJobs,
+    /// Gives a node's server those jobs.
+    InstallJobs(usize),
     /// Keeps the old PBX's services from starting at boot. That is slow, so it is done while they still run.
     DisableOldPbx,
     StopOldPbx,

@@ -46,6 +46,8 @@ fn links_become_binds_and_then_updates_stops_and_versions_work() {
         &format!("holdfast migrate --units /root/units.toml --vip {VIP}/24 --yes"),
     );
     assert!(migrated.contains("/etc/cron.d/copy, line 1"));
+    sh(n1, "grep 'if-active.*rsync' /etc/cron.d/copy");
+    sh(n2, "grep 'if-active.*rsync' /etc/cron.d/holdfast-copy");
     sh(
         n1,
         "test -L /var/lib/pbx; holdfast wait; holdfast migrate --from-links --yes; mountpoint /var/lib/pbx",

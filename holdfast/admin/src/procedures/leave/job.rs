@@ -355,6 +355,7 @@ fn enable(cx: &Context<'_>, config: &Config, addresses: &[String]) -> Result<()>
             outcome => warn(cx, outcome.map(drop)),
         }
     }
+    holdfast_host::jobs::release(config, Left::WithPbx)?;
     leaving::disable_holdfast()?;
     warn(
         cx,

@@ -16,7 +16,7 @@ use holdfast_status::view::Cluster;
 
 use super::{GUARDS_WITHIN, Job, NAME};
 use crate::escape;
-use crate::migrate::{Data, jobs};
+use crate::migrate::Data;
 use crate::procedures::session::Session;
 use crate::procedures::{Context, Ended, record};
 use crate::runner::{Action, Check, Effect, Procedure, Step};
@@ -109,7 +109,6 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
     if !added.directories().is_empty() {
         cx.say(&format!("The cluster also takes in {}.", added.names(Path::to_owned)));
     }
-    jobs::warning(all.directories()).iter().for_each(|line| cx.say(line));
     let (text, _) = edit::with_links_as_binds(&config.file, &text::read(&config.file)?)?;
     // The peers compare this list with their own directories, to find files that the new binds would hide.
     let mut files = if accept { Vec::new() } else { list(added.directories()) };
@@ -128,6 +127,9 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
     job.discovered = job.data.directories().to_vec();
     job.accept = accept;
     job.is_conversion = true;
+    if cx.is_dry_run {
+        job.review_jobs(cx)?;
+    }
     let names: Vec<_> = config.cluster.nodes.iter().map(|node| node.name.as_str()).collect();
     let procedure = procedure(&names, config.this, ends_stop, has_links);
     session.begin(procedure, record::Job::Migrate(job.into()), GUARDS_WITHIN, Vec::new())
@@ -145,7 +147,7 @@ pub(in crate::procedures) fn procedure(names: &[&str], this: usize, ends_stop: b
     let unlink = |node: usize| {
         Step::new(
             format!("Preparing the local directories of {}", names[node]),
-            [Action::Unlink(node)],
+            [Action::Unlink(node), Action::InstallJobs(node)],
         )
     };
     let on_peer = |node| Step {
@@ -160,6 +162,7 @@ pub(in crate::procedures) fn procedure(names: &[&str], this: usize, ends_stop: b
             guards: vec![is_active],
             ..Step::new("Importing further directories", [Action::Import, Action::Confirm])
         },
+        super::own_jobs::guard_step(),
         Step {
             guards: accepted,
             evidence: Some(Check::PbxStopped),

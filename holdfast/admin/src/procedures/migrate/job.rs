@@ -66,6 +66,9 @@ pub(in crate::procedures) struct Job {
     /// The operator has confirmed the cut-over. Until then, the checks accept whatever the old PBX needs to survive a
     /// reboot.
     is_confirmed: bool,
+    /// What happens to the site's own cron jobs and timers.
+    #[serde(default)]
+    pub(super) own_jobs: holdfast_host::jobs::Plan,
     // The remaining fields are not stored, because they are needed only before the PBX is stopped.
     #[serde(skip)]
     files: Vec<SharedFile>,
@@ -128,6 +131,7 @@ impl Job {
             unconfirmed_files: Vec::new(),
             volumes: BTreeMap::new(),
             is_confirmed,
+            own_jobs: Default::default(),
             files: request.files,
             accounts: Vec::new(),
             with_classes: None,
@@ -227,11 +231,16 @@ impl Job {
                 Ok(())
             }
             Action::Import => self.import(cx),
-            Action::Confirm if self.is_conversion => cx.confirm(
-                "This restarts the PBX and ends all calls. Continue?",
-                "the change was not confirmed. Repeat the command when you are ready",
-            ),
+            Action::Confirm if self.is_conversion => self.review_jobs(cx).and_then(|()| {
+                cx.confirm(
+                    "This restarts the PBX and ends all calls. Continue?",
+                    "the change was not confirmed. Repeat the command when you are ready",
+                )
+            }),
             Action::Confirm => self.confirm(cx),
+            Action::GuardJobs => self.guard_jobs(cx),
+            Action::UnguardJobs => self.own_jobs.undo(),
+            Action::InstallJobs(node) => self.install_jobs(cx, *node),
             Action::SurveyOldPbx => {
                 let was_running = self.old.was_running();
                 self.old
@@ -281,6 +290,8 @@ impl Job {
     fn equipment(&self, cx: &Context<'_>) -> Result<Equipment> {
         let mut equipment = holdfast_host::equipment::read(&self.future_config(cx)?)?;
         let is_unconfirmed = |path: &str| self.unconfirmed_files.iter().any(|file| file == Path::new(path));
+        // The jobs follow in a step of their own, once the migration can no longer be undone.
+        equipment.jobs.clear();
         equipment.trees.retain(|tree| !is_unconfirmed(&tree.path));
         Ok(equipment)
     }
@@ -321,7 +332,7 @@ impl Job {
     }
 
     /// Returns this node's configuration after the migration.
-    fn future_config(&self, cx: &Context<'_>) -> Result<Config> {
+    pub(super) fn future_config(&self, cx: &Context<'_>) -> Result<Config> {
         Ok(holdfast_config::parse_without_keys(&cx.config_file, &self.text)?)
     }
 
@@ -488,6 +499,7 @@ impl Job {
     /// Shows the warnings and the estimated downtime, and asks whether to stop the PBX.
     fn confirm(&mut self, cx: &Context<'_>) -> Result<()> {
         self.show_consequences(cx)?;
+        self.review_jobs(cx)?;
         if let Some(why) = self.failing_probe(cx)? {
             // Only somebody who has read the reason may go on.
             ensure!(!cx.is_confirmed, "{why}. To migrate despite that, leave out --yes");

@@ -6,6 +6,7 @@
 
 mod conversion;
 mod job;
+mod own_jobs;
 mod steps;
 
 use std::path::{Path, PathBuf};
@@ -28,7 +29,7 @@ pub(super) use self::steps::Plan;
 use super::session::Session;
 use super::{Context, Ended, cluster, record};
 use crate::migrate::old_pbx::OldPbx;
-use crate::migrate::{Data, Stage, jobs};
+use crate::migrate::{Data, Stage};
 use crate::{escape, words};
 
 pub const NAME: &str = "migrate";
@@ -111,10 +112,10 @@ impl Migration<'_> {
         let mut found = Vec::new();
         if stage == Stage::Import {
             cx.say(&format!("The cluster takes in {}.", data.names(Path::to_owned)));
-            jobs::warning(data.directories()).iter().for_each(|line| cx.say(line));
             found = self.survey(&config, &mut job, is_begun)?;
             if cx.is_dry_run {
                 job.show_consequences(cx)?;
+                job.review_jobs(cx)?;
                 found.extend(job.failing_probe(cx)?);
             }
         }

@@ -163,6 +163,7 @@ impl Plan<'_> {
                 evidence: Some(Check::IsActive(self.names[self.this].to_owned())).filter(|_| self.begun.is_none()),
                 ..Step::new("Holding back the other nodes", [Action::Give(orders)])
             },
+            super::own_jobs::guard_step(),
             Step {
                 guards,
                 evidence: Some(Check::DataIsUnused),
@@ -248,7 +249,11 @@ impl Plan<'_> {
             if !self.moves_mount {
                 steps.push(prepare(node));
             }
-            steps.extend([on_peer(node, restart(node)), release(node)]);
+            let jobs = Step::new(
+                format!("Installing the jobs on {}", name(node)),
+                [Action::InstallJobs(node)],
+            );
+            steps.extend([on_peer(node, restart(node)), on_peer(node, jobs), release(node)]);
         }
         steps.push(Step::check_service());
         steps

@@ -306,7 +306,7 @@ impl Model {
                 ensure!(!self.nodes[*node].is_down, "the node is down");
                 self.nodes[*node].backs_up = true;
             }
-            Action::Equip(node) | Action::InstallBackups(node) => {
+            Action::Equip(node) | Action::InstallJobs(node) | Action::InstallBackups(node) => {
                 ensure!(!self.nodes[*node].is_down, "the node is down");
             }
             Action::Unlink(node) => {
@@ -367,6 +367,8 @@ impl Model {
             | Action::TestRepository
             | Action::BackUp
             | Action::SurveyOldPbx
+            | Action::GuardJobs
+            | Action::UnguardJobs
             | Action::SwitchFrom(_)
             | Action::EndImport
             | Action::DeleteDownload

@@ -1,0 +1,270 @@
+//! Reads and edits the lines of crontabs, scripts and services. Nothing here touches a file.
+
+/// Ends a shell on a standby, and ties it to the mount on the active node.
+const SHELL_GUARD: &str = "/usr/bin/holdfast if-active --shell || exit 0";
+const COMMAND_GUARD: &str = "/usr/bin/holdfast if-active -- ";
+const IF_ACTIVE: &str = "holdfast if-active";
+/// FreePBX's profile guards a whole crontab with this line, and renames the site's own `SHELL`.
+const FREEPBX_SHELL: &str = "SHELL=/usr/local/sbin/holdfast-cron-shell";
+/// FusionPBX's profile adds a line with this word to its scripts.
+const FUSIONPBX_GUARD: &str = "/holdfast-binds.conf ] ||";
+/// Debian's cron refuses a whole crontab that has a longer command.
+const COMMAND_BYTES_MAX: usize = 998;
+
+/// Why a job cannot be guarded, as the end of a sentence.
+pub(super) type Obstacle = &'static str;
+
+pub(super) fn is_comment(line: &str) -> bool {
+    line.trim_ascii_start().starts_with('#')
+}
+
+pub(super) fn has_guard(text: &str) -> bool {
+    text.lines().any(|line| !is_comment(line) && line.contains(IF_ACTIVE))
+}
+
+/// Returns the name and the value of a line such as `NAME = "value"`.
+pub(super) fn assignment(line: &str) -> Option<(&str, &str)> {
+    let (name, value) = line.split_once('=')?;
+    let name = name.trim_ascii();
+    let is_name = !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
+    is_name.then(|| (name, value.trim_ascii().trim_matches(['"', '\''])))
+}
+
+/// Returns the values that a text assigns to this name, in their order.
+pub(super) fn values<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
+    let all = text.lines().filter_map(assignment);
+    all.filter(move |(found, _)| *found == name).map(|(_, value)| value)
+}
+
+fn is_shell(program: &str) -> bool {
+    let name = program.rsplit('/').next().unwrap_or_default();
+    ["sh", "ash", "bash", "dash", "ksh", "zsh"].contains(&name)
+}
+
+/// A line of a crontab that runs a command.
+pub(super) struct CronLine<'a> {
+    line: &'a str,
+    schedule: Vec<&'a str>,
+    pub user: &'a str,
+    pub command: &'a str,
+}
+
+impl<'a> CronLine<'a> {
+    /// `owner` is the user of a personal crontab. In any other, each line names its user.
+    pub(super) fn parse(line: &'a str, owner: Option<&'a str>) -> Option<Self> {
+        let mut rest = line.trim_ascii_start();
+        let fields = match rest.chars().next()? {
+            '@' => 1,
+            '*' | '0'..='9' => 5,
+            _ => return None,
+        };
+        let mut word = || {
+            let (word, tail) = rest.split_once([' ', '\t'])?;
+            rest = tail.trim_ascii_start();
+            Some(word)
+        };
+        let schedule = (0..fields).map(|_| word()).collect::<Option<_>>()?;
+        let user = owner.or_else(word)?;
+        Some(Self {
+            line,
+            schedule,
+            user,
+            command: rest,
+        })
+    }
+
+    /// Returns the line with a guard. `shell` is the crontab's `SHELL` at this line.
+    pub(super) fn guarded(&self, shell: &str) -> Result<String, Obstacle> {
+        let command = format!("{SHELL_GUARD}; {}", self.command);
+        if self.schedule == ["@reboot"] {
+            Err("no node is active when @reboot jobs start")
+        } else if !is_shell(shell) {
+            Err("its SHELL is not a POSIX shell")
+        } else if command.len() > COMMAND_BYTES_MAX {
+            Err("the line would be too long for cron")
+        } else {
+            Ok(self.line[..self.line.len() - self.command.len()].to_owned() + &command)
+        }
+    }
+
+    /// Returns the line as /etc/cron.d takes it.
+    pub(super) fn with_user(&self) -> String {
+        let command = self.command.trim_ascii_end();
+        format!("{} {} {command}\n", self.schedule.join(" "), self.user)
+    }
+
+    /// Returns a text that is equal for the same job in any crontab, with or without a guard.
+    pub(super) fn identity(&self) -> String {
+        without_guards(&self.with_user())
+    }
+}
+
+/// Returns a script of /etc/cron.daily or its like with a guard as its second line.
+pub(super) fn guard_script(text: &str) -> Result<String, Obstacle> {
+    let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
+    let mut words = first.strip_prefix("#!").unwrap_or_default().split_ascii_whitespace();
+    match words.find(|word| !word.ends_with("/env")) {
+        Some(program) if is_shell(program) => Ok(format!("{first}\n{SHELL_GUARD}\n{rest}")),
+        _ => Err("it is not a shell script"),
+    }
+}
+
+/// Returns a service's file or drop-in with a guard before each of its commands.
+pub(super) fn guard_service(text: &str) -> Result<String, Obstacle> {
+    if values(text, "Type").any(|kind| !["simple", "exec", "oneshot", "idle"].contains(&kind)) {
+        return Err("its Type= expects a daemon");
+    }
+    if values(text, "RootDirectory").chain(values(text, "RootImage")).count() > 0 {
+        return Err("it has a root directory of its own");
+    }
+    let mut guarded = String::new();
+    let mut is_continued = false;
+    for line in text.split_inclusive('\n') {
+        let is_command = !is_continued
+            && assignment(line).is_some_and(|(name, value)| {
+                ["ExecCondition", "ExecStart", "ExecStop"]
+                    .iter()
+                    .any(|start| name.starts_with(start))
+                    && !value.is_empty()
+            });
+        if (is_command || is_continued) && line.split_ascii_whitespace().any(|word| word == ";") {
+            return Err("one of its lines has several commands");
+        }
+        is_continued = line.trim_ascii_end().ends_with('\\');
+        match line.split_once('=').filter(|_| is_command) {
+            Some((_, value)) => {
+                // These characters tell systemd how to run the command, so they stay in front.
+                let command = value.trim_ascii_start().trim_start_matches(['-', '+', '!', ':']);
+                if command.starts_with('@') {
+                    return Err("one of its commands begins with @");
+                }
+                guarded.extend([&line[..line.len() - command.len()], COMMAND_GUARD, command]);
+            }
+            None => guarded += line,
+        }
+    }
+    Ok(guarded)
+}
+
+/// Returns a line as it behaves on the active node, without `holdfast if-active`. One with `--socket` or `--config`
+/// stays, because it may mean another cluster.
+fn without_guards(line: &str) -> String {
+    let line = line.replace(&format!("{SHELL_GUARD}; "), "");
+    let mut plain = String::new();
+    let mut rest = line.as_str();
+    while let Some((before, after)) = rest.split_once(IF_ACTIVE) {
+        let after = after.strip_prefix(" --shell").unwrap_or(after);
+        let has_separator = after.starts_with(" -- ");
+        let command = after.strip_prefix(" -- ").unwrap_or(after).trim_ascii_start();
+        if command.starts_with('-') && !has_separator {
+            break;
+        }
+        let directories = ["/usr/local/bin/", "/usr/bin/"];
+        plain += directories
+            .iter()
+            .find_map(|directory| before.strip_suffix(directory))
+            .unwrap_or(before);
+        let is_operator = command.starts_with([';', '&', '|', ')', '<', '>', '#']) || command.starts_with("2>");
+        if after.starts_with([' ', '\t']) && !command.is_empty() && !is_operator {
+            rest = command;
+        } else {
+            plain += "true";
+            rest = after;
+        }
+    }
+    plain + rest
+}
+
+/// Returns a crontab, a script or a service without the guards of `migrate`, of the profiles and of the operator.
+pub(super) fn unguard(text: &str) -> String {
+    let unguard_line = |line: &str| match line.trim_ascii() {
+        _ if is_comment(line) => line.to_owned(),
+        SHELL_GUARD | FREEPBX_SHELL => String::new(),
+        code if code.contains(FUSIONPBX_GUARD) => String::new(),
+        code if code.starts_with("HOLDFAST_SHELL=") => line.replacen("HOLDFAST_", "", 1),
+        _ => without_guards(line),
+    };
+    text.split_inclusive('\n').map(unguard_line).collect()
+}
+
+pub(super) fn has_freepbx_shell(table: &str) -> bool {
+    table.lines().any(|line| line == FREEPBX_SHELL)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_guard_covers_the_whole_line_of_a_crontab_and_comes_off_again() {
+        for (owner, start) in [(Some("pbx"), " */5 2\t* * mon  "), (None, "@daily\tpbx ")] {
+            let command = "cd /x && tar c . | gzip >'/y/$(date +\\%F)' %input\n";
+            let line = format!("{start}{command}");
+            let job = CronLine::parse(&line, owner).unwrap();
+            let guarded = job.guarded("/bin/bash").unwrap();
+            assert_eq!(guarded, format!("{start}{SHELL_GUARD}; {command}"));
+            assert_eq!(unguard(&guarded), line);
+            assert_eq!(job.user, "pbx");
+            assert_eq!(CronLine::parse(&guarded, owner).unwrap().identity(), job.identity());
+            assert!(job.guarded("/usr/bin/python3").is_err());
+        }
+        for line in ["@reboot root x".to_owned(), format!("@daily root {}", "x".repeat(990))] {
+            assert!(CronLine::parse(&line, None).unwrap().guarded("/bin/sh").is_err());
+        }
+        for line in ["", "# 1 2 3 4 5 root x", "MAILTO=a b c d e f g", "1 2 3"] {
+            assert!(CronLine::parse(line, None).is_none());
+        }
+    }
+
+    #[test]
+    fn each_command_of_a_service_is_guarded_once() {
+        let service =
+            "[Service]\nExecStart=\nExecStartPre = -+/bin/dump \\\n ExecStart=argument\nExecStart=rsync a b\n";
+        let guarded = guard_service(service).unwrap();
+        assert!(guarded.contains(&format!("= -+{COMMAND_GUARD}/bin/dump")));
+        assert_eq!(guarded.matches(IF_ACTIVE).count(), 2);
+        assert_eq!(unguard(&guarded), service);
+        for text in [
+            "Type=forking",
+            "RootDirectory=/x",
+            "ExecStart=@/bin/a b",
+            "ExecStart=a ; b",
+        ] {
+            assert!(guard_service(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_a_shell_script_gets_a_guard() {
+        for script in ["#!/bin/sh -e\njob\n", "#! /usr/bin/env bash\njob\n"] {
+            let guarded = guard_script(script).unwrap();
+            assert_eq!(guarded.lines().nth(1), Some(SHELL_GUARD));
+            assert_eq!(unguard(&guarded), script);
+        }
+        assert!(guard_script("#!/usr/bin/perl\n").is_err() && guard_script("job\n").is_err());
+    }
+
+    #[test]
+    fn the_guards_of_the_operator_and_the_profiles_come_off_too() {
+        for (guarded, plain) in [
+            ("@daily holdfast if-active sh -c 'a | b'\n", "@daily sh -c 'a | b'\n"),
+            ("@daily holdfast if-active -- '/a b'\n", "@daily '/a b'\n"),
+            ("@daily holdfast if-active && a\n", "@daily true && a\n"),
+            ("ExecCondition=/usr/bin/holdfast if-active\n", "ExecCondition=true\n"),
+            (
+                "holdfast if-active --socket /x a\n",
+                "holdfast if-active --socket /x a\n",
+            ),
+            ("# holdfast if-active a\n", "# holdfast if-active a\n"),
+        ] {
+            assert_eq!(unguard(guarded), plain);
+        }
+        assert_eq!(
+            unguard(&format!("{FREEPBX_SHELL}\nHOLDFAST_SHELL=/bin/bash\n")),
+            "SHELL=/bin/bash\n"
+        );
+        let freepbx = include_str!("../../../../deploy/profiles/freepbx/crontab.sh");
+        assert!(freepbx.contains(&FREEPBX_SHELL.replace("SHELL", "shell")));
+        assert!(include_str!("../../../../deploy/profiles/fusionpbx/guard-jobs.sh").contains(FUSIONPBX_GUARD));
+    }
+}
