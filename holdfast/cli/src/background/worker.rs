@@ -5,9 +5,10 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
+use holdfast_system::processes::Process;
 use rustix::io::{FdFlags, fcntl_setfd, retry_on_intr};
 use rustix::net::{RecvFlags, SendFlags, recv, send};
-use rustix::process::{set_parent_process_death_signal, setsid};
+use rustix::process::{geteuid, set_parent_process_death_signal, setsid};
 
 use super::{MESSAGE_BYTES_MAX, Message, VARIABLE};
 
@@ -67,7 +68,21 @@ pub(crate) fn detach() -> io::Result<()> {
     if follower.reads_terminal {
         replace(libc::STDIN_FILENO, &File::open("/dev/null")?.into())?;
     }
-    Ok(())
+    leave_login_session()
+}
+
+/// Moves this process into a systemd scope of its own, because logind may kill all processes of a session that ends.
+fn leave_login_session() -> io::Result<()> {
+    if !Process::with_id("self").cgroups().contains("user.slice") || !geteuid().is_root() {
+        return Ok(());
+    }
+    let id = std::process::id();
+    let call = format!(
+        "busctl call org.freedesktop.systemd1 /org/freedesktop/systemd1 org.freedesktop.systemd1.Manager \
+         StartTransientUnit ssa(sv)a(sa(sv)) holdfast-procedure-{id}.scope fail 2 PIDs au 1 {id} \
+         CollectMode s inactive-or-failed 0"
+    );
+    holdfast_host::run(&Vec::from_iter(call.split(' '))).map_err(io::Error::other)
 }
 
 /// Redirects a standard stream to `file`.
