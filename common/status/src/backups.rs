@@ -152,6 +152,14 @@ impl State for LastBackup {
     const NAME: &'static str = "last";
 }
 
+/// True if Holdfast has generated the repository's password, and the operator has yet to show a copy of it.
+#[derive(Default, Serialize, Deserialize)]
+pub struct UnsavedPassword(pub bool);
+
+impl State for UnsavedPassword {
+    const NAME: &'static str = "unsaved-password";
+}
+
 /// Returns when a check of the repository last passed.
 pub fn verified_unix_ms(given: &Orders) -> Option<u64> {
     Check::of(given).attempts.succeeded_unix_ms
@@ -165,7 +173,13 @@ pub fn notices(given: &Orders, now_unix_ms: u64) -> Vec<Notice> {
     let check = Check::of(given).attempts;
     let Prune(prune) = Prune::of(given);
     let last = LastBackup::of(given);
+    let is_unsaved = UnsavedPassword::of(given).0 && Key::BackupsSetUp.in_force(given).is_some();
     let all = [
+        (
+            Kind::BackupPasswordUnsaved,
+            "the setup of backups is unfinished:",
+            is_unsaved.then_some("only the nodes have the password"),
+        ),
         (
             Kind::BackupCheckFailed,
             "the backups may not restore, because the check of their repository",

@@ -65,6 +65,10 @@ keys! {
         /// A writer reserves a revision before it writes. The revision of this key is the highest one that was
         /// reserved.
         Reserved = "register/reserved",
+        /// The entry's time is when an active node first had units.
+        HasPbx = "site/has-pbx",
+        /// The operator wants no alerts.
+        NoAlerts = "site/no-alerts",
         BackupsSetUp = "backup/set-up",
         BackupMaxAge = "backup/max-age-s",
         /// The value has the confirmed rules that delete local recordings and kept versions.

@@ -36,6 +36,7 @@ mod readiness;
 pub mod requirements;
 mod sameness;
 mod service;
+pub mod site;
 pub mod snapshot;
 pub mod software;
 #[cfg(test)]

@@ -1,10 +1,11 @@
-//! `holdfast alerts test`: has the daemon send a test alert, and prints the result for each receiver.
+//! `holdfast alerts`: has the daemon send a test alert, or records that the site wants none.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::ensure;
 use clap::Subcommand;
+use holdfast_daemon::report::internal::Key;
 use holdfast_proto::events::TestRequest;
 use holdfast_proto::events::alerts_client::AlertsClient;
 
@@ -19,11 +20,25 @@ pub enum Alerts {
     /// Send a test alert from this node to each receiver, and exit with 1 unless all accept it
     #[command(after_help = "Example:\n  holdfast alerts test")]
     Test(Target),
+    /// Record that this cluster needs no alerts, so that status does not ask for a receiver
+    #[command(after_help = "Example:\n  holdfast alerts decline")]
+    Decline(Target),
 }
 
 impl Alerts {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let Self::Test(target) = self;
+        match self {
+            Self::Test(target) => Self::test(&target),
+            Self::Decline(target) => {
+                block_on(crate::operate::give(&target, &[(Key::NoAlerts, true)]))?;
+                Ok(output::say(
+                    "No alerts are expected. A receiver in [alerts] still gets them.",
+                )?)
+            }
+        }
+    }
+
+    fn test(target: &Target) -> anyhow::Result<()> {
         let answer = block_on(async {
             let daemon = Daemon::connect(target.resolve()?).await?;
             daemon

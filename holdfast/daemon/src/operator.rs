@@ -248,6 +248,7 @@ impl OperatorService {
                     return Err(Status::invalid_argument(why));
                 }
                 Some(Key::Stop | Key::Maintenance | Key::Restart | Key::Clear | Key::RestartPart(_)) => {}
+                Some(Key::NoAlerts) => {}
                 Some(Key::TakeVip) => {
                     (order.on, order.value) = (true, "all".to_owned());
                     changes.by_key.insert(Record::Vips.key(), order);

@@ -179,6 +179,12 @@ impl Monitor {
         self.settings.borrow().clone()
     }
 
+    /// Returns true if the configuration has a receiver for alerts.
+    pub fn sends_alerts(&self) -> bool {
+        let alerts = &self.settings().alerts;
+        alerts.command.is_some() || alerts.webhook.is_some()
+    }
+
     pub(crate) fn settings_changes(&self) -> watch::Receiver<Arc<Monitoring>> {
         self.settings.subscribe()
     }

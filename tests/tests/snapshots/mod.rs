@@ -2,6 +2,7 @@
 
 mod backup;
 mod ending;
+mod everyday;
 mod holds;
 mod links;
 mod repository;

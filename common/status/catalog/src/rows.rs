@@ -354,7 +354,8 @@ catalog! {
             `holdfast clear` dismisses it.",
     }
     BackupOverdue, BACKUP_OVERDUE = "backup-overdue", Data, Alarm {
-        text: "Backups are [set up](backup.md#health), but none has succeeded, or the last one is too old.",
+        text: "No backup has succeeded, or the last one is [too old](backup.md#health). Or the PBX has been in the cluster \
+            for a day, and backups are neither set up nor declined.",
         advice: "Run `systemctl start holdfast-backup`, and check `holdfast-backup.timer` on each node. `holdfast \
             backup expect` changes the limit.",
     }
@@ -374,6 +375,11 @@ catalog! {
         text: "The last backup can be restored, but lacks [very long paths](backup.md#very-long-paths), the legal \
             holds or the server's settings.",
         advice: "Fix what the message names, and run `holdfast backup run`.",
+    }
+    BackupPasswordUnsaved, BACKUP_PASSWORD_UNSAVED = "backup-password-unsaved", Data, Alarm {
+        text: "Holdfast has generated the backups' password. If the nodes are lost, nobody can read the backups.",
+        advice: "Copy `/etc/holdfast/backup.password` to a place outside the site, and give that copy to `holdfast \
+            backup confirm-password`.",
     }
     BackupMisdated, BACKUP_MISDATED = "backup-misdated", Data, Info {
         text: "A backup has a date in the future. That does not make it the latest, but it does not expire before then.",
@@ -901,7 +907,8 @@ catalog! {
     }
     AlertFailed, ALERT_FAILED = "alert-failed", Host, Alarm {
         text: "The last alert did not reach the command or the webhook. This ends with the next delivery, or a \
-            successful `holdfast alerts test` on that node.",
+            successful `holdfast alerts test` on that node. Or the PBX has been in the cluster for a day, and \
+            [alerts](monitoring.md#send-alerts) are neither set up nor declined.",
         advice: "Repair the receiver, then run `holdfast alerts test` on that node. `holdfast events` shows what was \
             missed. See [Alerts](configuration.md#alerts).",
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use holdfast_status::backups::{Check, State};
+use holdfast_status::backups::{Check, State, UnsavedPassword};
 use serde::{Deserialize, Serialize};
 
 use super::origin::NUMBER;
@@ -39,6 +39,11 @@ pub(super) struct History {
 
 impl State for History {
     const NAME: &'static str = "history";
+}
+
+/// Records whether only the nodes have the password of the timer's repository.
+pub(crate) fn note_password(is_unsaved: bool, socket: &Path) -> Result<()> {
+    Records::of_timer(socket).write(&UnsavedPassword(is_unsaved))
 }
 
 impl History {

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::session::Session;
 use super::{Context, Ended, record};
+use crate::backup::history::note_password;
 use crate::backup::{Repository, names_repository};
 use crate::client::block_on;
 use crate::escape;
@@ -61,6 +62,27 @@ pub struct Job {
     #[doc(hidden)]
     #[serde(default)]
     pub keeps_limit: bool,
+    #[serde(default)]
+    origin: Origin,
+}
+
+/// Where the password comes from.
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+enum Origin {
+    #[default]
+    Node,
+    Operator,
+    Generated,
+}
+
+/// Records that the operator has a copy of this repository's password, if `answer` is that password.
+pub fn confirm_password(repository: &Repository, answer: &str, socket: &Path) -> Result<()> {
+    let password = match repository.setting("RESTIC_PASSWORD_FILE") {
+        Some(file) => text::read(file.as_ref()).with_context(|| format!("reading {}", escape::path(&file)))?,
+        None => repository.setting("RESTIC_PASSWORD").unwrap_or_default(),
+    };
+    ensure!(answer == password.trim(), "that is not the password of the backups");
+    note_password(false, socket)
 }
 
 /// Returns the timer's systemd calendar expression for this interval, or `None` if the interval is not supported. All
@@ -142,13 +164,15 @@ impl Job {
         let given_file = password_file
             .map(Path::to_owned)
             .or(std::env::var_os("RESTIC_PASSWORD_FILE").map(Into::into));
-        let password = match (given_file, std::env::var("RESTIC_PASSWORD")) {
-            (Some(file), _) => read(&file)?,
-            (None, Ok(password)) => password,
-            (None, _) if own.exists() => read(&own)?,
-            (None, _) => present
-                .setting("RESTIC_PASSWORD")
-                .unwrap_or_else(|| format!("{:032x}", rand::random::<u128>())),
+        let (password, origin) = match (given_file, std::env::var("RESTIC_PASSWORD")) {
+            (Some(file), _) if file.canonicalize().ok() == own.canonicalize().ok() => (read(&file)?, Origin::Node),
+            (Some(file), _) => (read(&file)?, Origin::Operator),
+            (None, Ok(password)) => (password, Origin::Operator),
+            (None, _) if own.exists() => (read(&own)?, Origin::Node),
+            (None, _) => match present.setting("RESTIC_PASSWORD") {
+                Some(password) => (password, Origin::Node),
+                None => (format!("{:032x}", rand::random::<u128>()), Origin::Generated),
+            },
         };
         ensure!(!password.trim().is_empty(), "the password is empty");
         let all = std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
@@ -180,6 +204,7 @@ impl Job {
             password: password.trim().to_owned(),
             every_s,
             keeps_limit: false,
+            origin,
         })
     }
 
@@ -237,6 +262,10 @@ impl Job {
             Action::TestRepository => {
                 if let Err(open_error) = self.existing() {
                     let new = Some(config.file.with_file_name(PASSWORD_FILE)).filter(|file| !file.exists());
+                    // A repeated setup finds the password in its file, and no longer knows that it was generated.
+                    if self.origin == Origin::Generated {
+                        note_password(true, &cx.socket)?;
+                    }
                     // Store the password first, so that a new repository is never left without it.
                     keep_password(&config.file, &self.password)?;
                     // restic refuses `init` for a repository that exists, so a wrong password does no harm.
@@ -264,6 +293,9 @@ impl Job {
             Action::ScheduleBackups(node) => ask(*node, Stage::Schedule).map(drop),
             Action::BackUp => {
                 crate::backup::history::note_setup(&self.existing()?, &cx.socket)?;
+                if self.origin == Origin::Operator {
+                    note_password(false, &cx.socket)?;
+                }
                 backup(cx, &["run"])?;
                 if self.keeps_limit
                     && Cluster::of(&cx.status()?)

@@ -4,6 +4,8 @@
 //! creation time, which tells this cluster's backups from those of another one with the same name.
 
 mod discard;
+mod get;
+mod password;
 mod restore;
 mod run;
 mod setup;
@@ -29,6 +31,11 @@ use crate::words;
 #[derive(Subcommand)]
 pub enum Backup {
     Setup(setup::Setup),
+    /// Show that you have a copy of the password that `backup setup` has generated
+    ///
+    /// It reads the password from standard input. If that is right, the problem backup-password-unsaved ends.
+    #[command(after_help = "Example:\n  holdfast backup confirm-password")]
+    ConfirmPassword(Target),
     /// Make a backup on this node now, check the repository if that is due, and remove the expired backups. Calls are not affected
     ///
     /// It waits while another node makes one. Only backups of this file system are removed, and none of the last two
@@ -84,6 +91,7 @@ pub enum Backup {
         after_help = "Examples:\n  holdfast backup restore --dry-run\n  holdfast backup restore 4f2a91c0\n  holdfast backup restore --only postgresql\n  holdfast backup restore --to /var/lib/portsip --repository /mnt/pbx --password-file /root/password"
     )]
     Restore(restore::Restore),
+    Get(get::Get),
     /// Delete the files that restores have set aside. This cannot be undone
     ///
     /// Run it on the active node. It shows what there is, and asks.
@@ -124,6 +132,7 @@ impl Backup {
     pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
         match self {
             Self::Setup(setup) => setup.run()?,
+            Self::ConfirmPassword(target) => password::confirm(&target)?,
             Self::Run(run) => return run.run(),
             Self::Save(save) => return save.run(),
             Self::Check { read_all, target } => {
@@ -152,6 +161,7 @@ impl Backup {
                 })?;
             }
             Self::Restore(restore) => restore.run()?,
+            Self::Get(get) => get.run()?,
             Self::Discard(discard) => discard.run()?,
             Self::Expect { max_age_s, target } => {
                 record(&target, Fact::MaxAgeS(max_age_s))?;

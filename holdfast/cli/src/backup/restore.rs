@@ -172,7 +172,7 @@ impl Restore {
     /// Picks a backup from `listed`, which is ordered oldest first. `wanted` is `latest`, the name of a kept backup, or
     /// the beginning of an id. If several file systems have backups under this host, `latest` is ambiguous, and the
     /// operator must choose.
-    fn choose(&self, mut listed: Vec<Listed>, wanted: &str, host: &str) -> Result<Backup> {
+    pub(super) fn choose(&self, mut listed: Vec<Listed>, wanted: &str, host: &str) -> Result<Backup> {
         if wanted == "latest" {
             if let Some(misdated) = listed.iter().rfind(|entry| entry.is_misdated()) {
                 Screen::default().say(&format!("Note: the repository has the backup {}.", misdated.backup));

@@ -9,6 +9,8 @@ use holdfast_admin::procedures::Ended;
 use holdfast_admin::procedures::backups::{Job, NAME, calendar, installed_interval_s};
 use holdfast_daemon::backup::SETTINGS_FILE;
 use holdfast_daemon::host::backups::PASSWORD_FILE;
+use holdfast_daemon::report::backups::{State as _, UnsavedPassword};
+use holdfast_daemon::report::view::Cluster;
 
 use super::restore::Restore;
 use crate::local::Target;
@@ -74,13 +76,21 @@ impl Setup {
         }
         let [settings, password] =
             [SETTINGS_FILE, PASSWORD_FILE].map(|name| escape::path(config.file.with_file_name(name)));
-        Ok(say(&format!(
+        say(&format!(
             "\nKeep these outside the cluster, and outside this site:\n  \
              {password}, without which nobody can read the backups\n  \
              {settings}, and any key that the repository or the archive needs\n  \
              the Holdfast package, and the PBX's software in its present version\n\
              If the site is lost, run `holdfast backup restore --to DIR` on any server; see docs/backup.md."
-        ))?)
+        ))?;
+        // A script's input is not meant for this question.
+        let is_unsaved = UnsavedPassword::of(&Cluster::of(&super::cluster(&self.target)?).orders).0;
+        if is_unsaved && !(question::is_at_terminal() && super::password::ask(&self.target)?) {
+            say(
+                "The setup is unfinished until you give your copy of the password to `holdfast backup confirm-password`.",
+            )?;
+        }
+        Ok(())
     }
 
     /// If the repository has no backup of this file system, offers to restore the latest one of each other cluster in

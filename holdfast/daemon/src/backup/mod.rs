@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_monitoring::internal::next_turn;
+use holdfast_status::internal::Key;
 use holdfast_storage::types::Ino;
 
 use crate::local::LocalNode;
@@ -56,6 +57,11 @@ pub(crate) async fn watch(local: Arc<LocalNode>, register: Arc<Register>, facts:
         let read_facts = move || {
             if local.config.file.with_file_name(SETTINGS_FILE).exists() {
                 health::mark_set_up(&register);
+            }
+            // The register of a node that is not active may be incomplete, and the time would then begin again.
+            let is_current = local.is_active() && register.is_confirmed_in(local.view().role.term());
+            if is_current && !local.running().units.is_empty() {
+                register.set_value(Key::HasPbx, "yes".into());
             }
             facts.read(&local);
         };

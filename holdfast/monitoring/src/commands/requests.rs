@@ -293,6 +293,7 @@ fn order(request: &OrderRequest) -> String {
         (Some(Key::Drain(node)), true) => format!("node drain {node}"),
         (Some(Key::Drain(node)), false) => format!("node undrain {node}"),
         (Some(Key::TakeVip), _) => "vip take".into(),
+        (Some(Key::NoAlerts), _) => "alerts decline".into(),
         (Some(Key::Stop), true) => "pbx stop".into(),
         (Some(Key::Stop), false) => "pbx start".into(),
         (Some(Key::LocalStop(_)), true) => "pbx stop on this node".into(),

@@ -41,6 +41,7 @@ fn the_timer_reports_a_damaged_repository_and_its_advice_leads_to_a_restore() {
         ),
     );
     sh(n1, "holdfast backup setup /mnt/nas/old --every 1d");
+    sh(n1, "holdfast backup confirm-password </etc/holdfast/backup.password");
     wait_output(n1, STATUS, "last verified");
 
     // The last check was that of yesterday's backup. n1 made it, so its timer does not skip the next one.

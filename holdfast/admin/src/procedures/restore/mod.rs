@@ -5,6 +5,7 @@
 //! all that another node needs to complete the restore. A node continues only while it is active and finds its own
 //! marker. Some earlier releases also keep the PBX stopped with an *order*, as `holdfast pbx stop` does.
 
+mod copy;
 mod download;
 mod job;
 
@@ -18,6 +19,7 @@ use holdfast_proto::control::ClusterStatus;
 use holdfast_status::internal::Key;
 use holdfast_status::view::Cluster;
 
+pub use self::copy::Get;
 use self::download::{Download, classes, work_directory};
 pub(super) use self::job::Job;
 use super::session::Session;

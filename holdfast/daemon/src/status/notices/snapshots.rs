@@ -31,6 +31,8 @@ impl Notices<'_> {
             self.raise(Kind::BackupOverdue, what);
         }
         self.found.extend(holdfast_status::backups::notices(&given, unix_ms()));
+        let lacks = holdfast_status::site::notices(&given, sources.monitor.sends_alerts(), unix_ms());
+        self.found.extend(lacks);
         if sources.backup.is_restoring.load(Ordering::Relaxed) {
             let what = "a restore from a backup is unfinished, so no node starts the PBX";
             self.raise(Kind::RestoreUnfinished, what);

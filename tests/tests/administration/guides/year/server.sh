@@ -105,7 +105,10 @@ renew_certificate() {
     fi
 }
 
-set_up_backup() { holdfast backup setup /mnt/nas/backups --every 1h; }
+set_up_backup() {
+    holdfast backup setup /mnt/nas/backups --every 1h
+    holdfast backup confirm-password </etc/holdfast/backup.password
+}
 
 wipe_store() {
     systemctl stop holdfast

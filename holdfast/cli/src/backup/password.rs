@@ -1,0 +1,26 @@
+//! `holdfast backup confirm-password`: the operator shows that they have the password, which must outlive the nodes.
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_admin::backup::Repository;
+use holdfast_admin::procedures::backups::confirm_password;
+
+use crate::local::Target;
+use crate::output::say;
+use crate::procedure::config_file;
+use crate::{escape, question};
+
+/// Asks for the password, and ends the problem `backup-password-unsaved` if it is right. Returns false without an answer.
+pub(super) fn ask(target: &Target) -> Result<bool> {
+    // The repository is that of the timer's job, whatever the operator's environment names.
+    let socket = target.resolve()?;
+    let file = config_file(target, &socket).with_file_name(holdfast_host::SETTINGS_FILE);
+    let settings = holdfast_config::text::read(&file).with_context(|| format!("reading {}", escape::path(&file)))?;
+    let own = Repository::with_settings(&settings)?;
+    let question = "Enter the backups' password from your copy outside the cluster:";
+    Ok(question::ask_for(question, |answer| confirm_password(&own, answer, &socket))?.is_some())
+}
+
+pub(super) fn confirm(target: &Target) -> Result<()> {
+    ensure!(ask(target)?, "expected the password. Nothing was changed");
+    Ok(say("That is the password. Keep it outside this site.")?)
+}
