@@ -34,11 +34,14 @@ pub fn mark(process: Option<Pid>, device: u32) -> io::Result<()> {
 /// Kills all jobs of the mount with this device, and returns the number of their processes. None of them runs any more
 /// of its program afterwards.
 pub fn end(device: u32) -> usize {
-    let signal = |id| {
+    let send = |id, signal| {
         // The process may have ended meanwhile.
-        let _ = Pid::from_raw(id).map(|id| kill_process(id, Signal::KILL));
+        let _ = Pid::from_raw(id).map(|id| kill_process(id, signal));
     };
-    kill_all(|| scan(device), signal)
+    // All are stopped first, because a child without the mark could not be found once its parent has died.
+    let stopped = stop_all(|| scan(device), |id| send(id, Signal::STOP));
+    stopped.iter().for_each(|id| send(*id, Signal::KILL));
+    stopped.len()
 }
 
 #[derive(Clone, Copy)]
@@ -89,16 +92,16 @@ fn members(table: &[Entry]) -> Vec<i32> {
     found
 }
 
-/// Kills until a scan finds no further member, because a job may fork between a scan and its kill.
-fn kill_all(mut scan: impl FnMut() -> Vec<Entry>, mut kill: impl FnMut(i32)) -> usize {
-    let mut killed = BTreeSet::new();
+/// Stops the members until a scan finds no further one, because a job may fork after a scan. Returns their ids.
+fn stop_all(mut scan: impl FnMut() -> Vec<Entry>, mut stop: impl FnMut(i32)) -> BTreeSet<i32> {
+    let mut stopped = BTreeSet::new();
     loop {
         let mut found = members(&scan());
-        found.retain(|id| killed.insert(*id));
+        found.retain(|id| stopped.insert(*id));
         if found.is_empty() {
-            return killed.len();
+            return stopped;
         }
-        found.into_iter().for_each(&mut kill);
+        found.into_iter().for_each(&mut stop);
     }
 }
 
@@ -140,12 +143,12 @@ mod tests {
                 all.push((Entry { id, parent, is_marked }, is_job));
             }
             let all = RefCell::new(all);
-            let killed = RefCell::new(BTreeSet::new());
+            let mut stopped = BTreeSet::<i32>::new();
             let scan = || Vec::from_iter(all.borrow().iter().map(|(entry, _)| *entry));
-            kill_all(scan, |id| {
+            let killed = stop_all(scan, |id| {
                 let mut all = all.borrow_mut();
                 let (forker, is_job) = all[below(all.len())];
-                if !killed.borrow().contains(&forker.id) {
+                if !stopped.contains(&forker.id) {
                     let child = Entry {
                         id: all.len() as i32 + 2,
                         parent: forker.id,
@@ -153,10 +156,10 @@ mod tests {
                     };
                     all.push((child, is_job));
                 }
-                killed.borrow_mut().insert(id);
+                stopped.insert(id);
             });
             for (entry, is_job) in all.into_inner() {
-                assert_eq!(killed.borrow().contains(&entry.id), is_job, "seed {seed}");
+                assert_eq!(killed.contains(&entry.id), is_job, "seed {seed}");
             }
         }
     }

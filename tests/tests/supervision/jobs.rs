@@ -32,7 +32,7 @@ fn a_job_ends_before_it_sees_a_directory_without_the_data() {
         let (first, mut output) = run(&active);
         assert_eq!(first, "began\n");
         if crashes {
-            active.kill().unwrap();
+            active.kill_daemon("holdfast").unwrap();
             wait_other(&lab, &active);
             active.start().unwrap();
         } else {
