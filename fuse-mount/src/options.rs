@@ -60,8 +60,8 @@ pub struct ClassRule {
     pub class: Class,
 }
 
-/// The settings for kept versions (the previous contents of recordings) and for reporting renames. By default, both are
-/// off.
+/// The settings for keeping the previous contents of recordings, for their repair and for reporting renames. By default,
+/// all are off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordingRules {
     pub keep_truncated: bool,
@@ -69,6 +69,8 @@ pub struct RecordingRules {
     pub keep_deleted: bool,
     /// The size limit for a kept version. The content of a larger file is not kept.
     pub keep_bytes: u64,
+    /// Whether the daemon repairs the WAV files that their programs have not closed.
+    pub repairs: bool,
     /// Whether `Recordings::take_changes` reports renames.
     pub report_renames: bool,
 }

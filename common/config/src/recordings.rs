@@ -67,14 +67,16 @@ pub struct Recordings {
     pub write_behind: bool,
     /// A `chmod` or `chown` that changes nothing keeps the ctime, anywhere on the mount.
     pub keep_ctime: bool,
+    /// Whether the WAV headers of interrupted recordings are repaired automatically.
     pub repair_after_failover: bool,
     /// How long the PBX has after a failover to reopen an interrupted recording, before the recording is repaired or
     /// archived.
     pub settle: Duration,
+    /// Whether the content of a recording that is truncated to zero bytes stays, as a file beside it.
     pub keep_truncated: bool,
     pub keep_replaced: bool,
     pub keep_deleted: bool,
-    /// How long the previous version of a truncated, replaced or deleted recording is kept.
+    /// How long the previous version of a replaced or deleted recording is kept.
     pub keep_for: Duration,
     /// The space for all kept versions together.
     pub keep_bytes: u64,
@@ -89,7 +91,7 @@ impl Default for Recordings {
         Self {
             write_behind: false,
             keep_ctime: false,
-            repair_after_failover: false,
+            repair_after_failover: true,
             settle: Duration::from_secs(10),
             keep_truncated: true,
             keep_replaced: false,

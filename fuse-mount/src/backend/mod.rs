@@ -67,6 +67,12 @@ pub trait Backend: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
+    /// Reports that the last writer of a recording has ended without closing it. Returns true if the file will be
+    /// repaired, and must not be sealed as it is.
+    fn abandon(&self, _ino: Ino) -> bool {
+        false
+    }
+
     /// Returns the counter of closed files that wait for their seal (the hash of a recording). A switchover waits until
     /// they are sealed.
     fn unsealed(&self) -> Arc<AtomicUsize>;

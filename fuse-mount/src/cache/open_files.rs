@@ -31,6 +31,8 @@ struct Counts {
     writers: u32,
     /// The number of writers that may also map the file.
     may_map: u32,
+    /// True if the latest close of a writable descriptor was caused by the end of its program.
+    is_abandoned: bool,
     loss: Option<Loss>,
     /// True if the kernel may have the wrong size, because the outcome of a change is unknown.
     is_size_stale: bool,
@@ -88,6 +90,7 @@ impl Counts {
     fn close(&mut self, access: Access) {
         self.handles = self.handles.saturating_sub(1);
         self.writers = self.writers.saturating_sub(u32::from(access.writes()));
+        self.is_abandoned &= self.writers > 0;
         self.may_map = self.may_map.saturating_sub(u32::from(access == Access::ReadWrite));
     }
 
@@ -148,6 +151,14 @@ impl OpenFiles {
 
     pub(crate) fn writers_of(&self, ino: Ino) -> u32 {
         self.get(ino).writers
+    }
+
+    pub(crate) fn set_abandoned(&self, ino: Ino, is_abandoned: bool) {
+        self.change(ino, |counts| counts.is_abandoned = is_abandoned);
+    }
+
+    pub(crate) fn is_abandoned(&self, ino: Ino) -> bool {
+        self.get(ino).is_abandoned
     }
 
     /// Counts a close and returns the number of writers that remain.

@@ -1,12 +1,13 @@
 //! Tracks aliases: files whose inode number in the kernel differs from their number in the store.
 //!
-//! A large recording is truncated without copying it. Its inode becomes the kept version, and a new inode (the
-//! successor) takes over its name. The kernel cannot be told that an open file has a new number, so it goes on using
-//! the old one until the mount ends, and each request is translated.
+//! A large recording is truncated without copying it. Its inode gets the name of the part, and a new inode (the
+//! successor) takes over its name. The kernel cannot be told that an open file has a new number, so the two swap their
+//! numbers until the mount ends, and each request is translated.
 
+use bytes::Bytes;
 use holdfast_storage::types::Ino;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// The limit on aliases, at which they take about 9 MiB. Beyond it, truncated recordings are copied.
@@ -16,15 +17,23 @@ const ALIASES_MAX: usize = 200_000;
 struct Maps {
     /// Maps the kernel's inode number to the store's.
     in_store: HashMap<Ino, Ino>,
-    /// Maps the store's inode number to the kernel's. A file that was truncated repeatedly has an entry for each of its
-    /// inodes.
+    /// Maps the store's inode number to the kernel's.
     in_kernel: HashMap<Ino, Ino>,
+    /// The truncations in progress, by the store's number of the truncated inode.
+    pending: HashMap<Ino, Swap>,
+}
+
+struct Swap {
+    successor: Ino,
+    part: Bytes,
 }
 
 #[derive(Default)]
 pub(super) struct Aliases {
     /// False until the mount has its first alias. Until then, requests do not need to take the lock.
     is_used: AtomicBool,
+    /// The number of swaps that have been completed.
+    swaps: AtomicU64,
     maps: RwLock<Maps>,
 }
 
@@ -56,15 +65,53 @@ impl Aliases {
         alias.unwrap_or(stored)
     }
 
-    /// Call this before the successor gets the name, so that no lookup shows its number to the kernel.
-    pub(super) fn announce(&self, known_as: Ino, successor: Ino) {
-        self.write().in_kernel.insert(successor, known_as);
+    /// Translates the inode of a directory entry. During a truncation, only the name shows whether the entry is from
+    /// before or after it.
+    pub(super) fn of_entry(&self, stored: Ino, name: &[u8]) -> Ino {
+        let alias = self.read().and_then(|maps| match maps.pending.get(&stored) {
+            Some(swap) if swap.part == name => Some(swap.successor),
+            _ => maps.in_kernel.get(&stored).copied(),
+        });
+        alias.unwrap_or(stored)
+    }
+
+    /// Runs `read`, which reads directory entries and translates them, until no swap has been completed meanwhile.
+    /// Otherwise an entry from before a truncation could give the recording's name to the inode of the part.
+    pub(super) fn consistently<T>(&self, read: impl Fn() -> T) -> T {
+        loop {
+            let swaps = self.swaps.load(Ordering::SeqCst);
+            let found = read();
+            if self.swaps.load(Ordering::SeqCst) == swaps {
+                return found;
+            }
+        }
+    }
+
+    /// Begins a swap. Call this before the names change, so that no lookup shows the kernel a wrong number.
+    pub(super) fn announce(&self, truncated: Ino, successor: Ino, part: Bytes) {
+        let known_as = self.in_kernel(truncated);
+        let mut maps = self.write();
+        maps.in_kernel.insert(successor, known_as);
+        maps.in_store.insert(successor, truncated);
+        maps.pending.insert(truncated, Swap { successor, part });
         self.is_used.store(true, Ordering::Release);
     }
 
-    /// Call this when the successor has the name, and before the kernel gets the answer to the truncation.
-    pub(super) fn switch(&self, known_as: Ino, successor: Ino) {
-        self.write().in_store.insert(known_as, successor);
+    /// Completes the swap if the successor has got the name, and otherwise undoes it. Call this before the kernel gets
+    /// the answer to the truncation.
+    pub(super) fn conclude(&self, truncated: Ino, has_happened: bool) {
+        let mut maps = self.write();
+        let Some(Swap { successor, .. }) = maps.pending.remove(&truncated) else {
+            return;
+        };
+        if has_happened {
+            let known_as = maps.in_kernel.insert(truncated, successor).unwrap_or(truncated);
+            maps.in_store.insert(known_as, successor);
+            self.swaps.fetch_add(1, Ordering::SeqCst);
+        } else {
+            maps.in_kernel.remove(&successor);
+            maps.in_store.remove(&successor);
+        }
     }
 
     /// Call this when the inode is gone from the store.
@@ -75,5 +122,55 @@ impl Aliases {
         {
             maps.in_store.remove(&known_as);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+
+    const FILE: Ino = Ino(5);
+
+    #[test]
+    fn each_name_keeps_its_number_through_repeated_and_failed_truncations() {
+        let aliases = Aliases::default();
+        let (mut stored, mut parts) = (FILE, Vec::new());
+        for (successor, has_happened) in [(Ino(6), true), (Ino(7), false), (Ino(8), true)] {
+            aliases.announce(stored, successor, "part".into());
+            assert_eq!([stored, successor].map(|ino| aliases.of_entry(ino, b"call")), [FILE; 2]);
+            assert_eq!(aliases.of_entry(stored, b"part"), successor);
+            assert_eq!(aliases.in_store(successor), stored);
+            aliases.conclude(stored, has_happened);
+            if has_happened {
+                parts.push((stored, successor));
+                stored = successor;
+            } else {
+                assert_eq!(
+                    [aliases.in_kernel(successor), aliases.in_store(successor)],
+                    [successor; 2]
+                );
+            }
+            for (stored, known_as) in parts.iter().copied().chain([(stored, FILE)]) {
+                assert_eq!(
+                    (aliases.in_kernel(stored), aliases.in_store(known_as)),
+                    (known_as, stored)
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_lookup_that_a_truncation_overtakes_is_repeated() {
+        let (aliases, named) = (Aliases::default(), Cell::new(FILE));
+        let found = aliases.consistently(|| {
+            let stored = named.replace(Ino(6));
+            if stored == FILE {
+                aliases.announce(FILE, Ino(6), "part".into());
+                aliases.conclude(FILE, true);
+            }
+            aliases.of_entry(stored, b"call")
+        });
+        assert_eq!(found, FILE);
     }
 }

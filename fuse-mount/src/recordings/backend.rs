@@ -1,6 +1,5 @@
 //! Wraps the backend for the rest of the mount. The wrapper translates between the kernel's and the store's inode
-//! numbers, and keeps the previous versions of recordings. The numbers differ after a large recording is truncated: its
-//! inode becomes the kept version and a new inode takes its name, while the kernel still uses the old number.
+//! numbers, and keeps the previous contents of recordings. `aliases` explains why the numbers may differ.
 //!
 //! Every method that takes or returns an inode number of a file must translate it.
 
@@ -87,7 +86,7 @@ impl<B: Backend> Keeping<B> {
     }
 
     /// Reports the changes to recordings that the operation makes. If the operation may destroy content that must be
-    /// kept as a version, this returns the reason.
+    /// kept, this returns the reason.
     fn observe(&self, op: &Op) -> Option<Reason> {
         let recordings = &self.recordings;
         let rules = || *lock(&recordings.rules);
@@ -134,7 +133,9 @@ fn subject(op: &mut Op) -> Option<&mut Ino> {
 
 impl<B: Backend> Backend for Keeping<B> {
     fn submit(&self, mut request: Request) {
-        if self.recordings.aliases.is_used() {
+        // A truncation may create the first alias, which its reply already needs.
+        let truncates = matches!(&request.op, Op::SetAttr { set, .. } if set.size == Some(0));
+        if truncates || self.recordings.aliases.is_used() {
             request = self.translate(request);
         }
         request = self.report_when_done(request);
@@ -164,16 +165,22 @@ impl<B: Backend> Backend for Keeping<B> {
     }
 
     fn lookup(&self, parent: Ino, name: &[u8]) -> Result<(Ino, Inode), Failure> {
-        let (ino, inode) = self.inner.lookup(parent, name)?;
-        Ok((self.known_as(ino), inode))
+        let aliases = &self.recordings.aliases;
+        aliases.consistently(|| {
+            let (ino, inode) = self.inner.lookup(parent, name)?;
+            Ok((aliases.of_entry(ino, name), inode))
+        })
     }
 
     fn readdir(&self, dir: Ino, after: u64, limit: usize) -> Result<Vec<(u64, Child)>, Failure> {
-        let mut children = self.inner.readdir(dir, after, limit)?;
-        for (_, child) in &mut children {
-            child.ino = self.known_as(child.ino);
-        }
-        Ok(children)
+        let aliases = &self.recordings.aliases;
+        aliases.consistently(|| {
+            let mut children = self.inner.readdir(dir, after, limit)?;
+            for (_, child) in &mut children {
+                child.ino = aliases.of_entry(child.ino, &child.name);
+            }
+            Ok(children)
+        })
     }
 
     fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, Failure> {
@@ -211,6 +218,10 @@ impl<B: Backend> Backend for Keeping<B> {
     fn orphans(&self) -> Result<Vec<Ino>, Failure> {
         let orphans = self.inner.orphans()?;
         Ok(orphans.into_iter().map(|ino| self.known_as(ino)).collect())
+    }
+
+    fn abandon(&self, ino: Ino) -> bool {
+        self.recordings.abandon(self.stored(ino))
     }
 
     fn unsealed(&self) -> Arc<AtomicUsize> {

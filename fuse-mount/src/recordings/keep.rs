@@ -1,4 +1,5 @@
-//! Keeps the previous content of a recording in the same log entry that truncates, replaces or deletes it.
+//! Keeps the previous content of a recording in the same log entry that truncates, replaces or deletes it. A
+//! truncation leaves a *part*, which is an ordinary file beside the recording. The others leave a kept version.
 //!
 //! The kernel holds the inode's lock during each of these requests, so the file cannot change meanwhile. If the content
 //! cannot be kept, the request goes ahead and the loss is reported, because the PBX must be able to record.
@@ -8,6 +9,8 @@ use crate::protocol::reply::{self, Refuse};
 use crate::read_pool::{PendingReply, ReadPool};
 use bytes::Bytes;
 use fuser::Errno;
+use holdfast_recordings::interrupted::part_name;
+use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::write::request::{Failure, Request, Wait};
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::recordings::Reason;
@@ -28,17 +31,24 @@ impl Refuse for Request {
     }
 }
 
+/// A recording that would lose its content.
 struct Target {
     ino: Ino,
-    path: Bytes,
+    inode: Inode,
+    place: Place,
+}
+
+struct Truncation {
+    ino: Ino,
+    place: Place,
+    /// The name of the part, in the directory of `place`.
+    part: Bytes,
     how: How,
 }
 
 enum How {
-    /// The inode loses its last name, and becomes the version.
-    Link,
-    /// The inode becomes the version, and a new one takes over its name.
-    Replace(Place),
+    /// The inode becomes the part, and a new one takes over its name.
+    Replace,
     /// This content is written to a new inode.
     Inline(Bytes),
     /// This many bytes are copied to a new inode before the truncation. It is used when `Replace` is impossible: the
@@ -52,23 +62,15 @@ pub(super) fn submit(recordings: &Arc<Recordings>, read_pool: &Arc<ReadPool>, re
     let (recordings, watcher, also) = (Arc::clone(recordings), Arc::clone(read_pool), Arc::clone(&pending));
     read_pool.run(deadline_ms, pending, move || {
         let target = recordings.target(&op);
-        let Some(request) = also.take() else { return };
-        match target {
-            None => recordings.backend.submit(request),
-            Some(Target {
-                ino,
-                path,
-                how: How::Link,
-            }) => {
-                let steps = vec![Step::Keep { ino, reason, path }, Step::Op(op)];
-                // Keeping the file has no conditions of its own. These steps are therefore refused only if the request
-                // alone would be, and no fallback is needed.
-                recordings.backend.submit(Request {
-                    op: Op::Steps(steps),
-                    ..request
-                });
+        if reason == Reason::Truncated {
+            let truncation = target.and_then(|target| recordings.plan_truncation(target));
+            match (also.take(), truncation) {
+                (Some(request), Some(truncation)) => recordings.truncate(request, truncation, watcher),
+                (Some(request), None) => recordings.backend.submit(request),
+                (None, _) => {}
             }
-            Some(target) => recordings.truncate(request, target, watcher),
+        } else if let Some(request) = also.take() {
+            recordings.remove(request, target, reason);
         }
     });
 }
@@ -113,34 +115,54 @@ impl Recordings {
         let linked = self.names.remembered(&*self.backend, ino).map(|(parent, _)| parent);
         let directories = name.map_or([Some(inode.parent), linked], |(parent, _)| [Some(parent), None]);
         let holds = |directory| self.holds_recordings(directory).unwrap_or(is_recording(&inode));
-        if !directories.into_iter().flatten().any(holds) {
-            return None;
-        }
+        let directory = directories.into_iter().flatten().find(|directory| holds(*directory))?;
+        let backend = &*self.backend;
         let place = match name {
-            Some((parent, name)) => self.names.locate_at(&*self.backend, parent, name.clone()),
-            None => self.names.locate(&*self.backend, ino),
-        };
-        let target = |place: Place| -> Result<Option<Target>, Failure> {
-            if inode.size > lock(&self.rules).keep_bytes {
-                self.report_not_kept(&place.path, "it is larger than recordings.keep_mib");
-                return Ok(None);
-            }
-            let path = place.path.clone();
-            let how = match name {
-                Some(_) => How::Link,
-                None => self.how_to_truncate(ino, &inode, place)?,
-            };
-            Ok(Some(Target { ino, path, how }))
+            Some((parent, name)) => self.names.locate_at(backend, parent, name.clone()),
+            // The part must be a recording too, so a name in that directory goes before the file's other names.
+            None => match self.names.locate_in(backend, directory, ino) {
+                Ok(None) => self.names.locate(backend, ino),
+                found => found,
+            },
         };
         // A file without a path is already a kept version, which a program still has open.
-        let found = place.and_then(|place| place.map_or(Ok(None), target));
-        found.unwrap_or_else(|failure| {
-            self.report_not_kept(format!("inode {ino}").as_bytes(), failure);
-            None
+        let place = place.map_err(|why| self.report_not_kept(format!("inode {ino}").as_bytes(), why));
+        Some(Target {
+            ino,
+            inode,
+            place: place.ok()??,
         })
     }
 
-    fn how_to_truncate(&self, ino: Ino, inode: &Inode, place: Place) -> Result<How, Failure> {
+    /// Submits a deletion or a rename, and keeps the file that loses its last name as a version.
+    fn remove(&self, mut request: Request, target: Option<Target>, reason: Reason) {
+        let keep_bytes = lock(&self.rules).keep_bytes;
+        match target {
+            Some(target) if target.inode.size > keep_bytes => {
+                self.report_not_kept(&target.place.path, "it is larger than recordings.keep_mib");
+            }
+            // Keeping the file has no conditions of its own. These steps are therefore refused only if the request alone
+            // would be, and no fallback is needed.
+            Some(Target { ino, place, .. }) => {
+                let path = place.path;
+                request.op = Op::Steps(vec![Step::Keep { ino, reason, path }, Step::Op(request.op)]);
+            }
+            None => {}
+        }
+        self.backend.submit(request);
+    }
+
+    fn plan_truncation(&self, Target { ino, inode, place }: Target) -> Option<Truncation> {
+        let how = self.how_to_truncate(ino, &inode);
+        let how = how.map_err(|why| self.report_not_kept(&place.path, why)).ok()?;
+        let mut names = (unix_ms()..u64::MAX).map(|until_ms| part_name(&place.name, until_ms));
+        let part = names
+            .find(|name| self.backend.lookup(place.parent, name).is_err())?
+            .into();
+        Some(Truncation { ino, place, part, how })
+    }
+
+    fn how_to_truncate(&self, ino: Ino, inode: &Inode) -> Result<How, Failure> {
         let can_replace = inode.nlink == 1 && !self.aliases.is_full();
         if inode.size <= COPIED_MAX {
             match self.backend.read(ino, 0, inode.size as usize) {
@@ -151,21 +173,21 @@ impl Recordings {
             }
         }
         Ok(if can_replace {
-            How::Replace(place)
+            How::Replace
         } else {
             How::Copy(inode.size)
         })
     }
 
     /// Creates the new inode for a truncation. The remaining steps run in the callback of that creation.
-    fn truncate(self: Arc<Self>, request: Request, target: Target, read_pool: Arc<ReadPool>) {
+    fn truncate(self: Arc<Self>, request: Request, target: Truncation, read_pool: Arc<ReadPool>) {
         let (backend, deadline_ms) = (Arc::clone(&self.backend), request.deadline_ms);
         // This keeps the new inode from being reaped as an orphan.
         let making = self.orphans.begin_creation();
         let created = move |outcome: Result<Reply, Failure>| {
             let new = match outcome {
                 Ok(reply) => reply::inode(reply).0,
-                Err(failure @ Failure::Refused(_)) => return self.give_up(request, &target.path, None, failure),
+                Err(failure @ Failure::Refused(_)) => return self.give_up(request, &target.place.path, None, failure),
                 Err(failure) => {
                     self.orphans.request_scans();
                     return request.refuse(failure);
@@ -199,13 +221,13 @@ impl Recordings {
     fn copy_in_thread(
         self: Arc<Self>,
         request: Request,
-        target: Target,
+        target: Truncation,
         (new, size): (Ino, u64),
         read_pool: &ReadPool,
     ) {
         // Leave the last quarter of the request's time for the truncation itself.
         let until_ms = request.deadline_ms.saturating_sub(self.deadline_ms / 4);
-        let (deadline_ms, path) = (request.deadline_ms, target.path.clone());
+        let (deadline_ms, path) = (request.deadline_ms, target.place.path.clone());
         let pending = Arc::new(PendingReply::new(request));
         let watched = Arc::clone(&pending);
         read_pool.watch(deadline_ms, watched);
@@ -214,7 +236,7 @@ impl Recordings {
             let copied = this.copy(target.ino, new, size, until_ms);
             match (also.take(), copied) {
                 (Some(request), Ok(())) => this.finish(request, target, new),
-                (Some(request), Err(why)) => this.give_up(request, &target.path, Some(new), why),
+                (Some(request), Err(why)) => this.give_up(request, &target.place.path, Some(new), why),
                 (None, _) => this.reap_when_closed(new),
             }
         };
@@ -238,52 +260,52 @@ impl Recordings {
     }
 
     /// Submits the truncation together with the steps that keep the content.
-    fn finish(self: Arc<Self>, request: Request, target: Target, new: Ino) {
-        let Target { ino, path, how } = target;
+    fn finish(self: Arc<Self>, request: Request, target: Truncation, new: Ino) {
+        let Truncation { ino, place, part, how } = target;
+        let Place { parent, name, path } = place;
+        let is_swap = matches!(how, How::Replace);
+        let part_ino = if is_swap { ino } else { new };
+        self.names.remember(part_ino, parent, &part);
         let mut truncation = request.op.clone();
-        let mut steps = Vec::new();
-        let mut alias = None;
-        if let How::Inline(content) = &how {
-            steps.push(Step::Op(write(new, 0, content.clone())));
+        let mut steps = vec![Step::Named {
+            parent,
+            name: name.clone(),
+            ino,
+        }];
+        if let How::Inline(content) = how {
+            steps.push(Step::Op(write(new, 0, content)));
         }
-        if let (How::Replace(Place { parent, name, .. }), Op::SetAttr { ino: truncated, .. }) = (how, &mut truncation) {
-            let known_as = *alias.insert(self.aliases.in_kernel(ino));
-            self.aliases.announce(known_as, new);
+        if is_swap && let Op::SetAttr { ino: truncated, .. } = &mut truncation {
+            self.aliases.announce(ino, new, part.clone());
             self.names.remember(new, parent, &name);
             *truncated = new;
-            steps.push(Step::Named {
-                parent,
-                name: name.clone(),
-                ino,
-            });
-            steps.push(Step::KeepAndReplace {
+            steps.push(Step::MoveAside {
                 parent,
                 name,
                 successor: new,
-                path: path.clone(),
+                part,
             });
         } else {
-            steps.push(Step::KeepCopy {
+            steps.push(Step::CopyAside {
                 of: ino,
                 copy: new,
-                path: path.clone(),
+                parent,
+                part,
             });
         }
         steps.push(Step::Op(truncation));
         let (backend, wait, deadline_ms) = (Arc::clone(&self.backend), request.wait, request.deadline_ms);
-        let done = move |mut outcome: Result<Reply, Failure>| {
+        let done = move |outcome: Result<Reply, Failure>| {
             // After a timeout the entry is either sequenced already or never will be, and the store shows which.
             let is_kept = outcome.is_ok() || self.backend.getattr(new).is_ok_and(|inode| inode.nlink > 0);
-            match alias {
-                Some(known_as) if is_kept => {
-                    self.aliases.switch(known_as, new);
-                    self.report(Changed::File(new));
-                    if let Ok(Reply::Inode(ino, _)) = &mut outcome {
-                        *ino = known_as;
-                    }
-                }
-                Some(_) => self.aliases.forget_stored(new),
-                None => {}
+            if is_swap {
+                self.aliases.conclude(ino, is_kept);
+            }
+            if is_kept {
+                self.report(Changed::Part(part_ino));
+            }
+            if is_kept && is_swap {
+                self.report(Changed::File(new));
             }
             if let Err(failure @ Failure::Refused(_)) = outcome {
                 return self.give_up(request, &path, Some(new), failure);

@@ -24,12 +24,12 @@ use crate::options::{ClassRule, Options};
 use crate::protocol::class;
 use aliases::Aliases;
 use bytes::Bytes;
-use holdfast_recordings::Directory;
 use holdfast_recordings::active::lock;
+use holdfast_recordings::{Directory, Error, sparse, wav};
 use holdfast_replicator::write::request::{Failure, Request, Scope, Wait};
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::record::Inode;
-use holdfast_storage::meta::recordings::{Reason, Version};
+use holdfast_storage::meta::recordings::Version;
 use holdfast_storage::plan::op::{Caller, Op, Refusal, Reply, Step};
 use holdfast_storage::types::Ino;
 use names::Names;
@@ -54,6 +54,10 @@ const ROOT: Caller = Caller {
 pub enum Changed {
     File(Ino),
     Name(Ino, Bytes),
+    /// The program has ended without closing the file, whose WAV header is wrong.
+    Abandoned(Ino),
+    /// The file has been created with the previous content of a truncated recording.
+    Part(Ino),
 }
 
 /// The changes since the last call of `take_changes`.
@@ -151,6 +155,25 @@ impl Recordings {
         let path = holdfast_logging::escape::escape(path);
         warn!(path, %why, "the previous content of a recording was not kept");
         lock(&self.changes).not_kept = Some(format!("{path}: {why}"));
+    }
+
+    /// Implements `Backend::abandon`.
+    fn abandon(&self, ino: Ino) -> bool {
+        let read = |offset, len| (self.backend.read(ino, offset, len)).map_err(|why| Error::Volume(why.into()));
+        let patches = || {
+            let size = self.backend.getattr(ino).ok()?.size;
+            wav::inspect(&read, size).ok()??.patches.ok()
+        };
+        let repairs = lock(&self.rules).repairs;
+        let needs_repair = repairs && patches().is_some_and(|patches| !patches.is_empty());
+        if needs_repair {
+            self.report(Changed::Abandoned(ino));
+        }
+        needs_repair
+    }
+
+    fn is_too_sparse(&self, ino: Ino, inode: &Inode) -> Result<bool, Failure> {
+        sparse::is_too_sparse(inode.size, || self.backend.taken(ino, inode.size))
     }
 
     /// True while a program has the file open or mapped for writing.
@@ -265,6 +288,11 @@ impl Recordings {
         }
     }
 
+    /// Makes the kernel query the attributes of a directory to which no request of its own has added a file.
+    fn invalidate_directory(&self, directory: Ino) {
+        self.tell_kernel(|kernel| kernel.invalidate_pages(directory, &(0..0)));
+    }
+
     /// Commits steps that write to this file, and then invalidates the file in the kernel's cache.
     pub fn commit_write(&self, ino: Ino, steps: Vec<Step>) -> Result<(), Failure> {
         let outcome = self.commit(steps, Wait::Committed);
@@ -329,12 +357,6 @@ impl Recordings {
     pub fn commit_release(&self, version: &Version, mut steps: Vec<Step>, wait: Wait) -> Result<(), Failure> {
         let ino = version.ino;
         steps.push(Step::Release(version.clone()));
-        if version.reason == Reason::Truncated {
-            // The truncation gave the file a new inode and kept this one as the version. No program can have the
-            // version open, although the kernel may still know the truncated file by this number.
-            steps.push(Step::Op(Op::Reap { ino }));
-            return self.commit(steps, wait).map(|_| self.aliases.forget_stored(ino));
-        }
         let outcome = self.commit(steps, wait);
         self.reap_when_closed(ino);
         outcome.map(drop)

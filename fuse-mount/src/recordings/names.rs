@@ -74,7 +74,19 @@ impl Names {
         if let Some(found) = self.remembered(backend, ino) {
             return Ok(Some(found));
         }
-        let parent = backend.getattr(ino)?.parent;
+        self.name_in(backend, backend.getattr(ino)?.parent, ino)
+    }
+
+    /// Finds the file's name in one directory, for a file that may have further names elsewhere.
+    pub(super) fn locate_in(&self, backend: &dyn Backend, parent: Ino, ino: Ino) -> Result<Option<Place>, Failure> {
+        let found = match self.remembered(backend, ino) {
+            Some(found) if found.0 == parent => Some(found),
+            _ => self.name_in(backend, parent, ino)?,
+        };
+        found.map_or(Ok(None), |(parent, name)| self.locate_at(backend, parent, name))
+    }
+
+    fn name_in(&self, backend: &dyn Backend, parent: Ino, ino: Ino) -> Result<Option<(Ino, Bytes)>, Failure> {
         let mut end = match backend.getattr(parent) {
             Err(Failure::Refused(Refusal::NotFound)) => return Ok(None),
             directory => directory?.next_cookie,

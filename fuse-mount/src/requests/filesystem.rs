@@ -484,9 +484,9 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
 
     /// Handles a close. No write error is left to report, because every write had its own reply. The kernel itself
     /// reports a failed write-back of a mapping at the close.
-    fn flush(&self, _req: &Request, number: INodeNo, fh: FileHandle, _lock_owner: LockOwner, reply: ReplyEmpty) {
+    fn flush(&self, req: &Request, number: INodeNo, fh: FileHandle, _lock_owner: LockOwner, reply: ReplyEmpty) {
         if Access::from_handle(fh).writes() {
-            self.dispatcher.flush(reply, ino(number));
+            self.dispatcher.flush(reply, ino(number), req.pid());
         } else {
             let deadline_ms = self.dispatcher.deadline_ms();
             self.dispatcher

@@ -1,17 +1,18 @@
 //! Seals a recording when its last writer has closed it: reads the whole file and stores its hash with it.
 //!
 //! Sealing starts at RELEASE, because FLUSH arrives for every copy of a descriptor, including those made by a fork. No
-//! program waits for the seal, since the kernel does not wait for RELEASE. One thread hashes the queued files in turn,
-//! one chunk at a time, so that a long file does not delay the others.
+//! program waits for the seal, since the kernel does not wait for RELEASE. One thread hashes one chunk at a time, always
+//! of the file that has the least left, so that long files do not delay the others.
 
 use crate::backend::Backend;
 use crate::cache::open_files::OpenFiles;
+use holdfast_recordings::sparse::is_too_sparse;
 use holdfast_replicator::write::request::{Failure, Request, Wait};
 use holdfast_storage::meta::class::Close;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::{Op, Reply};
 use holdfast_storage::types::{Ino, Time};
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -66,7 +67,9 @@ impl Job {
 
 #[derive(Default)]
 struct State {
-    jobs: VecDeque<Job>,
+    /// The jobs, by their remaining bytes and then by the order of their arrival. A job that has not begun comes first.
+    jobs: BTreeMap<(u64, u64), Job>,
+    arrivals: u64,
     /// The inodes in `jobs`. A file that is opened and closed repeatedly is read only once.
     inodes: HashSet<Ino>,
     ended: bool,
@@ -93,7 +96,9 @@ impl Queue {
             return;
         }
         state.inodes.insert(job.ino);
-        state.jobs.push_back(job);
+        state.arrivals += 1;
+        let turn = (job.size - job.read, state.arrivals);
+        state.jobs.insert(turn, job);
         drop(state);
         self.changed.notify_one();
     }
@@ -105,7 +110,7 @@ impl Queue {
             .changed
             .wait_while(state, |state| state.jobs.is_empty() && !state.ended)
             .expect("no panic under the lock");
-        let job = state.jobs.pop_front()?;
+        let (_, job) = state.jobs.pop_first()?;
         state.inodes.remove(&job.ino);
         Some(job)
     }
@@ -184,6 +189,9 @@ impl<B: Backend> Sealer<B> {
         }
         // No two changes have the same ctime, and no program can set it.
         if (job.size, job.ctime) != (inode.size, inode.ctime) {
+            if is_too_sparse(inode.size, || self.backend.taken(job.ino, inode.size))? {
+                return Ok(());
+            }
             job = Job {
                 size: inode.size,
                 ctime: inode.ctime,

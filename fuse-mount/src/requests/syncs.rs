@@ -10,6 +10,7 @@ use crate::requests::dispatcher::Dispatcher;
 use crate::requests::seal::is_to_be_sealed;
 use crate::traffic;
 use fuser::{Errno, ReplyEmpty};
+use holdfast_recordings::interrupted::is_exiting;
 use holdfast_replicator::runtime::clock::boottime;
 use holdfast_replicator::write::request::{Failure, Scope};
 use holdfast_storage::meta::class::Close;
@@ -54,8 +55,14 @@ impl<B: Backend> Dispatcher<B> {
 
     /// Handles the close of a descriptor that may write to this file. The file's class decides whether `close` waits
     /// like `fsync`.
-    pub(crate) fn flush(self: &Arc<Self>, reply: ReplyEmpty, ino: Ino) {
-        let find = move |dispatcher: &Arc<Self>| Ok(dispatcher.backend.getattr(ino)?.class.profile().close);
+    pub(crate) fn flush(self: &Arc<Self>, reply: ReplyEmpty, ino: Ino, thread_id: u32) {
+        let find = move |dispatcher: &Arc<Self>| {
+            let close = dispatcher.backend.getattr(ino)?.class.profile().close;
+            if close == Close::Sealed {
+                dispatcher.open_files.set_abandoned(ino, is_exiting(thread_id));
+            }
+            Ok(close)
+        };
         let deadline_ms = self.deadline_ms();
         self.query_with_deadline(deadline_ms, reply, find, move |dispatcher, close, reply| match close {
             Close::Nothing => reply.ok(),
@@ -65,6 +72,7 @@ impl<B: Backend> Dispatcher<B> {
 
     /// Handles the release of an open file, to which no descriptor or mapping refers any more.
     pub(crate) fn released(self: &Arc<Self>, ino: Ino, access: Access) {
+        let is_abandoned = access.writes() && self.open_files.is_abandoned(ino);
         // Only the release of the last writer leaves work to do.
         if self.open_files.closed(ino, access) > 0 || !access.writes() {
             return;
@@ -78,7 +86,7 @@ impl<B: Backend> Dispatcher<B> {
             let Ok(inode) = dispatcher.backend.getattr(ino) else {
                 return;
             };
-            if is_to_be_sealed(&inode) {
+            if is_to_be_sealed(&inode) && !(is_abandoned && dispatcher.backend.abandon(ino)) {
                 dispatcher.seals.seal(ino, unsealed);
             }
             // While the file had a writer, the attributes that the kernel received showed no holes, so they may be

@@ -1,7 +1,7 @@
 //! Tests how files get their class, what each class waits for, and how recordings are sealed.
 
 use crate::fixture::{Fixture, errno, eventually};
-use holdfast_fuse_mount::{ClassRule, Options};
+use holdfast_fuse_mount::{Backend as _, ClassRule, Options};
 use holdfast_replicator::write::request::{Failure, Wait};
 use holdfast_storage::meta::class::Class;
 use rustix::fs::{XattrFlags, fgetxattr, lgetxattr, listxattr, lremovexattr, lsetxattr};
@@ -10,6 +10,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 fn get(path: &Path, name: &str) -> io::Result<String> {
     let mut value = [0; 100];
@@ -258,6 +259,19 @@ fn what_a_mapping_writes_after_the_file_was_closed_is_sealed_at_its_end() {
     let mut expected = [0; 8192];
     expected[5000] = 7;
     assert_sealed(&path, &expected);
+}
+
+#[test]
+fn a_huge_sparse_recording_is_not_read() {
+    let fs = recordings();
+    let [sparse, call] = ["sparse", "call"].map(|name| fs.path("pbx/recordings").join(name));
+    File::create(&sparse).unwrap().set_len(8 << 40).unwrap();
+    fs::write(&call, "audio").unwrap();
+    assert_sealed(&call, b"audio");
+    eventually("no pending seal for a switchover to wait for", || {
+        fs.backend.unsealed().load(Ordering::Relaxed) == 0
+    });
+    assert_eq!(seal(&sparse), None);
 }
 
 #[test]

@@ -82,6 +82,7 @@ struct State {
     rotten: bool,
     mending: Vec<Box<dyn FnOnce() + Send>>,
     reaps: Vec<Ino>,
+    unsealed: Arc<AtomicUsize>,
 }
 
 /// A callback that gets `Ok` if the lease was valid before the deadline, and an error otherwise.
@@ -278,7 +279,7 @@ impl State {
 
 impl Backend for Memory {
     fn unsealed(&self) -> Arc<AtomicUsize> {
-        Arc::default()
+        Arc::clone(&self.state().unsealed)
     }
 
     fn submit(&self, request: Request) {

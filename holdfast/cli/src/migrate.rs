@@ -453,9 +453,6 @@ impl Migrate {
         if self.pbx.profile.is_some() {
             text = edit::with_flag(&config.file, &text, "recordings", "keep_ctime")?.0;
         }
-        if self.profile.as_ref().is_some_and(internal::Profile::repairs_recordings) {
-            text = edit::with_flag(&config.file, &text, "recordings", "repair_after_failover")?.0;
-        }
         let mut files = Vec::new();
         if let Some(profile) = &self.profile {
             let fill = |text: &str| placeholders.fill(text);

@@ -246,6 +246,11 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                     self.is_guest.set(true);
                     self.has_failed.set(true);
                 }
+                // Status names the file. The archive has not failed, so the other files need not wait.
+                Err(error @ Error::TooSparse) => {
+                    let why = self.describe(ino, &error);
+                    lock(&session.work().backlog).failed(ino, why, session.boottime_ms(), session.unix_ms());
+                }
                 Err(error) => {
                     self.has_failed.set(true);
                     let why = self.describe(ino, &error);

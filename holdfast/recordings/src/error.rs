@@ -38,6 +38,11 @@ pub enum Error {
     NotDeleted(String, Box<Error>),
     #[error("it does not match its seal; run `holdfast check`")]
     SealMismatch,
+    #[error(
+        "it is larger than 1 GiB and over 95 % of it are holes, so it is not read; delete it, or move it out of the \
+         recordings"
+    )]
+    TooSparse,
     #[error("it has changed meanwhile")]
     Changed,
     #[error("it is open for writing; run the command again when the call has ended")]

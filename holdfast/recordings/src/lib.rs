@@ -6,7 +6,8 @@
 //! # Terms
 //!
 //! - The *identity* of a recording is the birth time of its file. Its *seal* is the BLAKE3 hash of its closed content.
-//! - A *kept version* is the previous content of a recording that was truncated, replaced or deleted.
+//! - A *kept version* is the previous content of a recording that was replaced or deleted. Releases up to 0.5.0
+//!   also kept one at a truncation, which now leaves a *part* (`interrupted`).
 //! - The *archive* is an S3 bucket or a directory. Its *marker* is an object with the archive's id. The *label* of an
 //!   object is the hash that was stored with it.
 //! - A *copy* is the record of one content of one recording in an archive. The *catalog* is the cluster's replicated
@@ -50,6 +51,7 @@ pub mod deletions;
 mod error;
 pub mod hold;
 mod index;
+pub mod interrupted;
 #[cfg(test)]
 mod model;
 pub mod moves;
@@ -61,6 +63,7 @@ pub mod purge;
 mod reindex;
 pub mod retention;
 mod rules;
+pub mod sparse;
 pub mod store;
 mod sync;
 mod upload;

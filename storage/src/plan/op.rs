@@ -151,19 +151,21 @@ pub enum Step {
         reason: Reason,
         path: Bytes,
     },
-    /// Keeps `copy` as a version of the file `of`. `copy` is a file without a name that has the same content.
-    KeepCopy {
+    /// Gives `copy`, a file without a name that has the content of the file `of`, the new name `part` and the attributes
+    /// of that file.
+    CopyAside {
         of: Ino,
         copy: Ino,
-        path: Bytes,
+        parent: Ino,
+        part: Bytes,
     },
-    /// Keeps the named file as a version. `successor`, an empty file without a name, takes over its name and
-    /// attributes.
-    KeepAndReplace {
+    /// Gives the named file the new name `part`. `successor`, an empty file without a name, takes over its old name, its
+    /// attributes and its birth time.
+    MoveAside {
         parent: Ino,
         name: Bytes,
         successor: Ino,
-        path: Bytes,
+        part: Bytes,
     },
     /// Stops keeping a version, which makes its inode an orphan.
     Release(Version),

@@ -44,13 +44,13 @@ pub(super) fn all(scratch: &mut Scratch<'_>, steps: &[Step]) -> Result<Reply, St
                 refuse_unless(inode.is_file() && inode.nlink > 0)?;
                 keep(scratch, *ino, inode, *reason, path)?;
             }
-            Step::KeepCopy { of, copy, path } => keep_copy(scratch, *of, *copy, path)?,
-            Step::KeepAndReplace {
+            Step::CopyAside { of, copy, parent, part } => copy_aside(scratch, *of, *copy, (*parent, part))?,
+            Step::MoveAside {
                 parent,
                 name,
                 successor,
-                path,
-            } => keep_and_replace(scratch, (*parent, name), *successor, path)?,
+                part,
+            } => move_aside(scratch, (*parent, name), *successor, part)?,
             Step::Release(version) => stop_keeping(scratch, version)?,
         }
     }
@@ -106,7 +106,8 @@ fn keep(scratch: &mut Scratch<'_>, ino: Ino, mut inode: Inode, reason: Reason, p
     Ok(())
 }
 
-/// Prepares the file `unnamed` to get a name: it stops being an orphan, and gets the extended attributes of `like`.
+/// Prepares the file `unnamed` to get a name: it stops being an orphan, and gets the extended attributes and
+/// the record of `like`.
 fn adopt(scratch: &mut Scratch<'_>, unnamed: Ino, like: Ino) -> Result<(), Stop> {
     refuse_unless(scratch.inode(unnamed)?.nlink == 0)?;
     scratch.delete(key::orphan(unnamed));
@@ -116,25 +117,45 @@ fn adopt(scratch: &mut Scratch<'_>, unnamed: Ino, like: Ino) -> Result<(), Stop>
     if attributes != scratch.xattrs(unnamed)? {
         scratch.put_xattrs(unnamed, &attributes);
     }
+    if let Some(record) = scratch.get(&recordings::file_key(like))? {
+        scratch.put(recordings::file_key(unnamed), record);
+    }
     Ok(())
 }
 
-/// Keeps `copy`, an unnamed file with the content of the file `of`, as a version. The file `of` is not changed.
-fn keep_copy(scratch: &mut Scratch<'_>, of: Ino, copy: Ino, path: &Bytes) -> Result<(), Stop> {
+/// Makes the inode, which has no name, a part: a new recording with the previous content of `original`.
+fn name_part(scratch: &mut Scratch<'_>, ino: Ino, original: Inode, (parent, part): (Ino, &Bytes)) -> Result<(), Stop> {
+    names::check(part, Refusal::Invalid)?;
+    refuse_unless(scratch.entry(parent, part)?.is_none())?;
+    let now = scratch.now();
+    let inode = Inode {
+        nlink: 1,
+        parent,
+        ctime: now,
+        // The birth time is the identity of a recording, which stays with the truncated file.
+        btime: now,
+        ..original
+    };
+    scratch.put_inode(ino, &inode);
+    let cookie = scratch.live_directory(parent)?.next_cookie;
+    names::add(scratch, parent, part, (ino, libc::S_IFREG), cookie)
+}
+
+/// Makes `copy`, an unnamed file with the content of the file `of`, a part. The file `of` is not changed.
+fn copy_aside(scratch: &mut Scratch<'_>, of: Ino, copy: Ino, part: (Ino, &Bytes)) -> Result<(), Stop> {
     let original = scratch.inode(of)?;
     refuse_unless(original.is_file() && original.size == scratch.inode(copy)?.size)?;
     adopt(scratch, copy, of)?;
-    // The version gets the original's attributes, but none of its links. `keep` adds its only link.
-    keep(scratch, copy, Inode { nlink: 0, ..original }, Reason::Truncated, path)
+    name_part(scratch, copy, original, part)
 }
 
-/// Truncates a file without copying its data: its inode becomes the kept version, and the empty, unnamed file
-/// `successor` takes over its name, its attributes and its record.
-fn keep_and_replace(
+/// Truncates a file without copying its data: its inode becomes the part, and the empty, unnamed file `successor` takes
+/// over its name, its attributes and its record.
+fn move_aside(
     scratch: &mut Scratch<'_>,
     (parent, name): (Ino, &Bytes),
     successor: Ino,
-    path: &Bytes,
+    part: &Bytes,
 ) -> Result<(), Stop> {
     let entry = scratch.entry(parent, name)?.ok_or(Refusal::NotFound)?;
     let original = scratch.target(&entry)?;
@@ -149,17 +170,7 @@ fn keep_and_replace(
     scratch.put_inode(successor, &empty);
     // The name keeps its cookie, so that a listing in progress shows it once.
     names::put(scratch, parent, name, (successor, libc::S_IFREG), entry.cookie);
-    if let Some(record) = scratch.get(&recordings::file_key(entry.ino))? {
-        scratch.put(recordings::file_key(successor), record);
-    }
-    // The original has just lost its only name. `keep` adds its only link.
-    keep(
-        scratch,
-        entry.ino,
-        Inode { nlink: 0, ..original },
-        Reason::Truncated,
-        path,
-    )
+    name_part(scratch, entry.ino, original, (parent, part))
 }
 
 /// Stops keeping a version. Its inode becomes an orphan.

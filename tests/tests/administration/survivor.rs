@@ -141,7 +141,7 @@ fn a_node_serves_alone_only_by_order_and_only_until_a_second_one_joins() {
     let file = survivor.files().config();
     fs::write(
         &file,
-        fs::read_to_string(&file).unwrap() + "\n[recordings]\nrepair_after_failover = true\n",
+        fs::read_to_string(&file).unwrap() + "\n[recordings]\nrepair_after_failover = false\n",
     )
     .unwrap();
     holdfast(survivor, "config apply").unwrap();

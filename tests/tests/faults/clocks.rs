@@ -198,13 +198,13 @@ fn certificates_that_are_not_valid_yet_work_for_every_connection() {
 #[test]
 fn a_kept_version_with_a_date_in_the_future_is_reported() {
     let clocks = Clocks::new();
-    let lab = lab(clocks.options());
+    let lab = lab(clocks.options().set("recordings.keep_deleted", true));
     let active = ready(&lab);
     let call = active.mnt().join("pbx/recordings/call.wav");
     fs::create_dir_all(call.parent().unwrap()).unwrap();
     clocks.set(active.name(), 72);
     fs::write(&call, vec![1; 10_000]).unwrap();
-    fs::write(&call, "another call").unwrap();
+    fs::remove_file(&call).unwrap();
     clocks.set(active.name(), 0);
     wait_problem(&active, "recordings-misdated", &["a kept version"]);
 }

@@ -55,7 +55,8 @@ fn fresh(inside: &Path) -> tempfile::TempDir {
 
 #[test]
 fn system_calls_answer_as_on_a_local_file_system() {
-    let lab = lab(LabOptions::default());
+    // By default, the truncation of a recording creates a file, which a local file system does not do.
+    let lab = lab(LabOptions::default().set("recordings.keep_truncated", false));
     let active = ready(&lab);
     let there = fresh(Path::new("/var/tmp"));
     let there = calls(there.path().to_owned());

@@ -13,7 +13,7 @@ use holdfast_tests::lab::{Lab, Node};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
 
-use super::{calls, listed, names_in, noise, options, run, try_run, wait_until};
+use super::{calls, listed, names_in, noise, options, parts_of, replace, run, try_run, unfinished_wav, wait_until};
 use crate::common::classes::directory_of;
 use crate::common::skip::skip;
 use crate::common::{assert_same, content, lab, log, ready, seconds, status, wait_other, wait_problem};
@@ -326,7 +326,8 @@ fn only_what_is_confirmed_and_not_held_expires(lab: &Lab, keys: &str, store: &im
     assert_eq!(names_in(&calls(&next)), [name(4), "renamed.wav".into()]);
     fs::write(held(&next), "overwritten").unwrap();
     holdfast_tests::clock::pause(seconds(6));
-    assert_eq!(listed(&next, &held(&next), "versions").len(), 1);
+    assert!(store.contents(&[name(1)]) == recording(1));
+    run(&next, &["purge", "--yes"], &parts_of(&held(&next))[0]);
     assert_eq!(listed(&next, &held(&next), "recordings")[0]["hold"]["reason"], "case 7");
     run(&next, &["release", "--reason", "settled"], &held(&next));
     wait_until("the end of the held recording", || {
@@ -404,6 +405,7 @@ fn recordings_expire_on_an_s3_server_unless_they_are_held() {
 fn the_local_file_goes_only_while_the_archive_has_it_and_a_purge_removes_every_copy() {
     let root = tempfile::tempdir().unwrap();
     let options = options().set("archive.url", root.path().to_str().unwrap());
+    let options = options.set("recordings.keep_truncated", false);
     let lab = lab(options.set("archive.delete_after_s", "8s"));
     let active = ready(&lab);
     let directory = directory_of("recordings", &active.mnt());
@@ -433,6 +435,30 @@ fn the_local_file_goes_only_while_the_archive_has_it_and_a_purge_removes_every_c
     let nothing = |path: &Path| !try_run(&active, &["restore"], path).status.success();
     assert!(nothing(&renamed) && nothing(&rewritten));
     assert_same(&lab);
+}
+
+#[test]
+fn huge_sparse_files_are_named_in_status_and_hold_up_no_recording() {
+    let root = tempfile::tempdir().unwrap();
+    let lab = lab(options().set("archive.url", root.path().to_str().unwrap()));
+    let active = ready(&lab);
+    let directory = directory_of("recordings", &active.mnt());
+    // There are more of them than concurrent uploads.
+    let sparse = Vec::from_iter((0..6).map(|number| directory.join(format!("sparse-{number}.wav"))));
+    for path in &sparse {
+        let mut file = fs::File::create(path).unwrap();
+        file.write_all(&unfinished_wav(1, 2, 8000)).unwrap();
+        file.set_len(8 << 40).unwrap();
+    }
+    wait_problem(&active, "archive-failing", &["sparse-", "holes"]);
+    record(&active, 1..3);
+    let is_archived = |number| root.path().join("recordings").join(name(number)).exists();
+    wait_until("the other uploads", || is_archived(1) && is_archived(2));
+    sparse.iter().for_each(|path| fs::remove_file(path).unwrap());
+    wait_archived(&active, 2);
+    wait_until("the end of the problem", || {
+        !status(&active).contains("archive-failing")
+    });
 }
 
 #[test]
@@ -471,15 +497,15 @@ fn the_copies_of_a_renamed_directory_are_listed_under_its_new_name() {
 #[test]
 fn recordings_without_a_file_follow_their_directory_through_a_failover() {
     let root = tempfile::tempdir().unwrap();
-    let lab = lab(options());
+    let lab = lab(options().set("recordings.keep_replaced", true));
     let first = ready(&lab);
     directory_of("recordings", &first.mnt());
     let at = |path: &str| calls(&first).join(path);
-    // The second write truncates the file, which keeps a version.
+    // The second content replaces the file, which keeps a version.
     let record_in = |directory: &str, number| {
         fs::create_dir_all(at(directory)).unwrap();
         for content in [recording(10 + number), recording(number)] {
-            fs::write(at(directory).join(name(number)), content).unwrap();
+            replace(&at(directory).join(name(number)), content);
         }
     };
     let directories = ["current/day", "current/removed", "current-2"];
@@ -635,14 +661,14 @@ fn only_unused_recordings_are_deleted_and_a_new_cluster_finds_them() {
 #[test]
 fn status_shows_what_is_archived_privately_and_an_id_purges_one_content_with_an_event() {
     let root = tempfile::tempdir().unwrap();
-    let lab = lab(options());
+    let lab = lab(options().set("recordings.keep_replaced", true));
     let active = ready(&lab);
     assert!(configure(&active, &format!("url = {:?}", root.path())).contains("covers no file"));
     wait_problem(&active, "archive-covers-nothing", &["!"]);
     let file = directory_of("recordings", &active.mnt()).join("day/call.wav");
     fs::create_dir(file.parent().unwrap()).unwrap();
     for (number, copies) in [(1, "1 archived, last upload"), (2, "2 archived, last upload")] {
-        fs::write(&file, recording(number)).unwrap();
+        replace(&file, recording(number));
         wait_until("the census", || {
             status(&active).contains(&format!("1 file covered, {copies}"))
         });

@@ -7,7 +7,7 @@ mod versions;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{LabOptions, Node};
@@ -76,6 +76,21 @@ fn names_in(directory: &Path) -> Vec<String> {
     names
 }
 
+/// Returns the files with the audio that was truncated from this recording, oldest first.
+fn parts_of(path: &Path) -> Vec<PathBuf> {
+    let prefix = format!("{}.until-", path.file_stem().unwrap().display());
+    let names = names_in(path.parent().unwrap()).into_iter();
+    let parts = names.filter(|name| name.starts_with(&prefix));
+    parts.map(|name| path.with_file_name(name)).collect()
+}
+
+/// Writes a recording by a rename. With `keep_replaced`, the one that was there becomes a kept version.
+pub(crate) fn replace(path: &Path, bytes: impl AsRef<[u8]>) {
+    let new = path.with_extension("new");
+    fs::write(&new, bytes).unwrap();
+    fs::rename(new, path).unwrap();
+}
+
 fn calls(node: &Node) -> PathBuf {
     node.mnt().join("recordings")
 }
@@ -95,7 +110,7 @@ fn samples(path: &Path) -> usize {
 
 #[test]
 fn sox_reads_an_interrupted_wav_at_its_full_length_after_the_repair() {
-    let lab = lab(options());
+    let lab = lab(options().set("recordings.repair_after_failover", false));
     let first = ready(&lab);
     let directory = directory_of("recordings", &first.mnt());
     let files = [
@@ -150,34 +165,66 @@ fn sox_reads_an_interrupted_wav_at_its_full_length_after_the_repair() {
     assert_same(&lab);
 }
 
+/// Records with another process, and kills that while it has the file open.
+fn record_and_crash(path: &Path, bytes: &[u8]) {
+    let mut recorder = Command::new("sh");
+    recorder.args(["-c", r#"exec cat >"$0""#]).arg(path);
+    let mut recorder = recorder.stdin(Stdio::piped()).spawn().unwrap();
+    recorder.stdin.as_ref().unwrap().write_all(bytes).unwrap();
+    wait_until("the audio", || fs::read(path).is_ok_and(|found| found == bytes));
+    recorder.kill().unwrap();
+    recorder.wait().unwrap();
+}
+
 #[test]
-fn a_setting_repairs_after_a_failover_what_the_pbx_has_not_reopened() {
-    let lab = lab((options().set("recordings.repair_after_failover", true)).set("recordings.settle_s", 4));
+fn interrupted_recordings_are_repaired_and_finished_ones_never_change() {
+    let lab = lab(options().set("recordings.settle_s", 6));
     let first = ready(&lab);
     let directory = directory_of("recordings", &first.mnt());
-    let wav = unfinished_wav(1, 2, 8000);
-    let _open = ["left.wav", "resumed.wav"].map(|name| leave_open(&directory.join(name), &wav));
+    let wav = unfinished_wav(1, 2, 40_000);
+    let wait_repaired = |path: &Path| {
+        wait_until("the repair", || content(path) != wav);
+        assert_eq!(samples(path), 40_000, "{path:?}");
+    };
+    fs::write(directory.join("finished.wav"), &wav).unwrap();
+    wait_until("the seal", || {
+        listed(&first, &directory.join("finished.wav"), "recordings")[0]["matches_seal"] == true
+    });
+    let names = ["left.wav", "resumed.wav", "restarted.wav", "stored.wav"];
+    let _open = names.map(|name| leave_open(&directory.join(name), &wav));
     first.kill().unwrap();
 
+    // The new PBX appends to one recording, starts one again, and stores one under its digest.
     let next = wait_other(&lab, &first);
-    let [left, resumed] = ["left.wav", "resumed.wav"].map(|name| calls(&next).join(name));
+    let [left, resumed, restarted, stored] = names.map(|name| calls(&next).join(name));
+    let by_digest = calls(&next).join(blake3::hash(&wav).to_hex().as_str());
+    fs::rename(stored, &by_digest).unwrap();
     let _resumed = Held::new(File::options().append(true).open(&resumed).unwrap());
-    wait_until("the repair", || {
-        listed(&next, &left, "recordings")[0]["matches_seal"] == true
-    });
-    assert_eq!(samples(&left), 8000);
-    assert!(content(&resumed) == wav);
-
-    // A recorder that dies on the active node closes its file. A copy of an old recording keeps its bytes.
-    let [copied, killed] = ["copied.wav", "killed.wav"].map(|name| calls(&next).join(name));
-    fs::write(&copied, &wav).unwrap();
-    File::open(&copied)
-        .unwrap()
-        .set_modified(std::time::UNIX_EPOCH)
-        .unwrap();
+    let _restarted = leave_open(&restarted, &wav);
+    wait_repaired(&left);
+    wait_repaired(&parts_of(&restarted)[0]);
     run(&next, &["repair", "--undo"], &left);
-    fs::write(&killed, &wav).unwrap();
-    wait_until("the repair without a failover", || content(&killed) != wav);
-    assert_eq!(samples(&killed), 8000);
-    assert!(content(&copied) == wav && content(&left) == wav);
+
+    // A recorder dies on the active node, and its file is renamed before it starts again.
+    let [closed, killed, aside] = ["closed.wav", "killed.wav", "aside.wav"].map(|name| calls(&next).join(name));
+    fs::write(&closed, &wav).unwrap();
+    record_and_crash(&killed, &wav);
+    fs::rename(killed, &aside).unwrap();
+    wait_repaired(&aside);
+    let finished = calls(&next).join("finished.wav");
+    for path in [finished, by_digest, resumed, restarted, left, closed] {
+        assert!(content(&path) == wav, "{path:?} has changed");
+    }
+
+    // A switchover kills the recorder.
+    first.start().unwrap();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    record_and_crash(&calls(&next).join("switched.wav"), &wav);
+    wait_until("the switchover", || {
+        let output = next.exec_within(&["holdfast", "switchover"], seconds(60));
+        output.unwrap().status.success()
+    });
+    let last = wait_other(&lab, &next);
+    wait_repaired(&calls(&last).join("switched.wav"));
+    assert!(content(&calls(&last).join("closed.wav")) == wav);
 }

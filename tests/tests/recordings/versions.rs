@@ -2,11 +2,12 @@
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
 
 use holdfast_tests::lab::Node;
 use holdfast_tests::lab::cluster_status::of_node;
 
-use super::{calls, listed, names_in, noise, options, run, try_run, wait_until};
+use super::{calls, listed, names_in, noise, options, parts_of, run, wait_until};
 use crate::common::classes::directory_of;
 use crate::common::{assert_same, content, lab, ready, seconds, stop, wait_other, wait_problem};
 
@@ -15,12 +16,23 @@ fn kept_versions(node: &Node) -> Option<u64> {
 }
 
 #[test]
-fn a_truncated_recording_is_kept_through_a_failover_until_it_is_purged() {
+fn truncated_audio_becomes_an_ordinary_file_beside_the_recording() {
     let lab = lab(options());
     let first = ready(&lab);
     let directory = directory_of("recordings", &first.mnt());
-    // The three files cover the ways to keep a version: a small file is copied in one log entry, a large one gives its
+    // The three files cover the ways to keep the audio: a small file is copied in one log entry, a large one gives its
     // name to a new inode (the mount keeps showing the old inode number), and a hard-linked one is copied in pieces.
+    let assert_files = |path: &Path, len| {
+        assert_eq!(content(path), b"after");
+        let parts = parts_of(path);
+        assert_eq!(parts.len(), 2, "{parts:?}");
+        for (part, seed) in parts.iter().zip(1..) {
+            assert!(content(part) == noise(seed, len), "{part:?}");
+            let found = part.metadata().unwrap();
+            assert_eq!((found.mode() & 0o777, found.nlink()), (0o640, 1));
+            assert_ne!(found.ino(), path.metadata().unwrap().ino());
+        }
+    };
     let files = [("large", 3 << 20), ("linked", 3 << 20), ("small", 5000)];
     for (name, len) in files {
         let path = directory.join(name);
@@ -40,36 +52,37 @@ fn a_truncated_recording_is_kept_through_a_failover_until_it_is_purged() {
             (after.ino(), after.mode(), after.len()),
             (before.ino(), before.mode(), 5)
         );
-        assert_eq!(content(&path), b"after");
+        assert_files(&path, len);
     }
     assert_eq!(content(&first.mnt().join("second-name")), b"after");
     fs::remove_file(first.mnt().join("second-name")).unwrap();
-    assert_eq!(names_in(&directory), ["large", "linked", "small"]);
     assert_eq!(names_in(&first.mnt()), ["recordings"]);
+
+    // Deleting either of two files that have swapped their inode numbers leaves the other alone.
+    let [without_part, only_part] = ["without-part", "only-part"].map(|name| directory.join(name));
+    for path in [&without_part, &only_part] {
+        fs::write(path, noise(3, 1 << 20)).unwrap();
+        fs::write(path, "new").unwrap();
+    }
+    fs::remove_file(&parts_of(&without_part)[0]).unwrap();
+    fs::remove_file(&only_part).unwrap();
+    File::open(&directory).unwrap().sync_all().unwrap();
+    assert_same(&lab);
     first.kill().unwrap();
 
     let next = wait_other(&lab, &first);
     for (name, len) in files {
-        let path = calls(&next).join(name);
-        let versions = listed(&next, &path, "versions");
-        let ids = Vec::from_iter(versions.iter().map(|version| version["id"].as_str().unwrap()));
-        assert_eq!(ids.len(), 2, "{name}");
-        run(&next, &["restore"], &path);
-        run(&next, &["restore", "--id", ids[0]], &path);
-        for (id, seed) in ids.iter().zip(1..) {
-            let restored = calls(&next).join(format!("{name}.restored-{id}"));
-            assert!(content(&restored) == noise(seed, len), "{name} {seed}");
-            assert_eq!(restored.metadata().unwrap().mode() & 0o777, 0o640);
-        }
-        assert_eq!(content(&path), b"after");
+        assert_files(&calls(&next).join(name), len);
     }
+    assert_eq!(content(&calls(&next).join("without-part")), b"new");
+    assert!(content(&parts_of(&calls(&next).join("only-part"))[0]) == noise(3, 1 << 20));
+    assert_eq!(names_in(&calls(&next)).len(), 11);
+    assert!(listed(&next, &next.mnt(), "versions").is_empty());
 
-    let renamed = calls(&next).join("renamed");
-    fs::rename(calls(&next).join("large"), &renamed).unwrap();
-    assert!(!try_run(&next, &["purge"], &renamed).status.success() && renamed.exists());
-    run(&next, &["purge", "--yes"], &renamed);
-    assert!(!renamed.exists());
-    assert_eq!(listed(&next, &next.mnt(), "versions").len(), 4);
+    // A part is a recording of its own.
+    let large = calls(&next).join("large");
+    run(&next, &["purge", "--yes"], &parts_of(&large)[0]);
+    assert!(large.exists() && parts_of(&large).len() == 1);
     assert_same(&lab);
 
     stop(&first);
@@ -107,7 +120,7 @@ fn replaced_and_deleted_recordings_are_kept_within_the_limits_of_space_and_time(
     fs::remove_file(&oldest).unwrap();
     fs::rename(&new, &replaced).unwrap();
     fs::remove_dir_all(directory.join("a")).unwrap();
-    fs::write(&huge, b"").unwrap();
+    fs::remove_file(&huge).unwrap();
 
     wait_until("the space limit", || listed(&active, &directory, "versions").len() == 2);
     let versions = listed(&active, &directory, "versions");

@@ -901,7 +901,7 @@ catalog! {
     }
     RecordingNotKept, RECORDING_NOT_KEPT = "recording-not-kept", Host, Alarm {
         text: "A recording was truncated, replaced or deleted, and its [previous \
-            content](recordings.md#kept-versions) could not be kept.",
+            content](recordings.md#truncated-recordings) could not be kept.",
         advice: "Raise `recordings.keep_mib` or free disk space, then run `holdfast clear`. The archive may have the \
             content.",
     }

@@ -48,6 +48,9 @@ impl Session {
             Ok(patches) => patches,
             Err(why) => return Ok(Outcome::Skipped(why)),
         };
+        if self.files.is_too_sparse(ino, inode)? {
+            return Ok(Outcome::Skipped("it is very large, and nearly all of it are holes"));
+        }
         if dry_run {
             return Ok(Outcome::Changed);
         }

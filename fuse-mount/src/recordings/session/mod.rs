@@ -86,6 +86,7 @@ pub fn rules(settings: &Settings) -> RecordingRules {
         keep_replaced: settings.keep_replaced,
         keep_deleted: settings.keep_deleted,
         keep_bytes: settings.keep_bytes,
+        repairs: settings.repair_after_failover,
         report_renames: settings.archive.is_some() || settings.keep_truncated,
     }
 }

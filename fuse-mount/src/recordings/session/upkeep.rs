@@ -14,6 +14,7 @@ use holdfast_logging::escape::escape;
 use holdfast_proto::recordings::ArchivedCopy;
 use holdfast_recordings::active::{Active as _, Claim};
 use holdfast_recordings::internal::is_in_future;
+use holdfast_recordings::interrupted::is_digest;
 use holdfast_recordings::{Volume as _, archive, catalog, hold, retention};
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::write::request::Wait;
@@ -40,11 +41,6 @@ const SEAL_MS: u64 = 3000;
 const RETRY_MS: u64 = 3000;
 /// The release af2807b queued its deletions under this prefix. A scan removes those keys.
 const DUE: &[u8] = b"mrec/due/";
-/// A PBX that is killed before a failover leaves sealed files with wrong WAV headers. Files that were modified up to
-/// this many seconds before the takeover are checked for that.
-const BEFORE_TAKEOVER_S: i64 = 300;
-/// A file whose attributes were changed this many seconds after its contents was not just left by its recorder.
-const COPIED_AFTER_S: i64 = 60;
 /// The limit on files that wait in `Upkeep::later`. A later scan finds the others.
 const LATER_MAX: usize = 100_000;
 /// The free space is unknown for a moment after a takeover, so the disks count as full only after this long.
@@ -59,10 +55,8 @@ enum Cause {
     Change,
     /// The file was closed without a seal, and the time for sealing it has passed.
     Unsealed,
-    /// The PBX has had enough time to reopen the file after a failover.
+    /// The recording was interrupted, and the PBX has had enough time to reopen it.
     Settled,
-    /// The file was closed with a wrong header, and no program has reopened it in time.
-    Abandoned,
 }
 
 enum Scan {
@@ -203,6 +197,17 @@ impl Upkeep {
                 self.directories.push((ino, 0, Cause::Change));
             }
             Changed::File(ino) => self.look(ino, Cause::Change),
+            Changed::Abandoned(ino) => {
+                let at_ms = boottime_ms() + self.settings.settle.as_millis() as u64;
+                self.defer(ino, at_ms, Cause::Settled);
+            }
+            // No recorder reopens a part, so it needs no time to settle.
+            Changed::Part(ino) => {
+                self.defer(ino, 0, Cause::Settled);
+                if let Some(inode) = self.session.inode(ino)? {
+                    self.session.files.invalidate_directory(inode.parent);
+                }
+            }
             Changed::Name(parent, name) => {
                 let matters = self.settings.archive.is_some() || self.session.kept()?.is_some_and(|it| it.count > 0);
                 // The name may have been removed in the meantime.
@@ -332,11 +337,13 @@ impl Upkeep {
     }
 
     fn look(&mut self, ino: Ino, cause: Cause) {
-        // A file that waits for its repair must not be archived first.
-        match self.later.get(&ino) {
-            Some((_, Cause::Settled | Cause::Abandoned)) if cause == Cause::Change => drop(self.later.remove(&ino)),
-            Some((_, Cause::Settled | Cause::Abandoned)) => return,
-            _ => {}
+        // A file that waits for its repair must not be archived first, unless the PBX has finished it meanwhile.
+        if matches!(self.later.get(&ino), Some((_, Cause::Settled))) {
+            let is_sealed = |inode: Option<Inode>| inode.is_some_and(|inode| inode.seal.is_some());
+            if !self.session.inode(ino).is_ok_and(is_sealed) {
+                return;
+            }
+            self.later.remove(&ino);
         }
         if let Err(error) = self.follow_rename(ino).and(self.try_look(ino, cause)) {
             tracing::debug!(%ino, "cannot look after a recording; retrying: {error:#}");
@@ -357,7 +364,6 @@ impl Upkeep {
                 return Ok(());
             }
             (None, _) => self.note_unsealed(ino, &inode)?,
-            (Some(_), Cause::Scan) => self.was_closed_before_takeover(ino, &inode),
             (Some(_), _) => false,
         };
         if needs_settling && cause != Cause::Settled {
@@ -367,22 +373,8 @@ impl Upkeep {
             }
             return Ok(());
         }
-        let is_abandoned = !matches!(cause, Cause::Scan | Cause::Settled) && self.was_left_unfinished(ino, &inode)?;
-        if is_abandoned && cause != Cause::Abandoned {
-            self.defer(
-                ino,
-                boottime_ms() + self.settings.settle.as_millis() as u64,
-                Cause::Abandoned,
-            );
-            return Ok(());
-        }
-        let dry_run = false;
-        if (cause == Cause::Settled || is_abandoned)
-            && self.settings.repair_after_failover
-            && matches!(session.repair(ino, &inode, dry_run)?, Outcome::Changed)
-        {
-            let path = session.files.place_of(ino)?.map(|place| escape(place.path));
-            tracing::info!(path, "repaired and sealed an interrupted recording");
+        if cause == Cause::Settled && self.settings.repair_after_failover && inode.seal.is_none() {
+            self.repair_interrupted(ino, &inode)?;
         }
         if self.settings.archive.is_none() {
             return Ok(());
@@ -402,25 +394,20 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Returns true if the file's recorder has ended without correcting the header, and that is to be repaired.
-    fn was_left_unfinished(&self, ino: Ino, inode: &Inode) -> Result<bool> {
-        // A restore or an import sets an old modification time, and then compares the file with its source.
-        let is_copy = inode.ctime.secs.saturating_sub(inode.mtime.secs) > COPIED_AFTER_S;
-        if !self.settings.repair_after_failover || is_copy || inode.size == 0 {
-            return Ok(false);
+    fn repair_interrupted(&self, ino: Ino, inode: &Inode) -> Result<()> {
+        let Some(place) = self.session.files.place_of(ino)? else {
+            return Ok(());
+        };
+        // A rename changes only the ctime. Without one, the name is older than the audio and cannot be its digest.
+        let is_finished = is_digest(&place.name) && inode.ctime != inode.mtime;
+        let dry_run = false;
+        if !is_finished && matches!(self.session.repair(ino, inode, dry_run)?, Outcome::Changed) {
+            tracing::info!(
+                path = escape(place.path),
+                "repaired and sealed an interrupted recording"
+            );
         }
-        let has_wrong_sizes = self
-            .session
-            .wav(ino, inode)?
-            .is_some_and(|it| it.patches.is_ok_and(|it| !it.is_empty()));
-        // Only a repair or its undo leaves a seal in the record.
-        Ok(has_wrong_sizes && self.session.current_record(ino, inode)?.sealed_as.is_empty())
-    }
-
-    fn was_closed_before_takeover(&self, ino: Ino, inode: &Inode) -> bool {
-        let takeover_s = (self.session.takeover.unix_ms / 1000) as i64;
-        let is_first_scan = ino.0 < self.session.unscanned_below.load(Ordering::Relaxed);
-        self.settings.repair_after_failover && is_first_scan && inode.mtime.secs >= takeover_s - BEFORE_TAKEOVER_S
+        Ok(())
     }
 
     /// Records that the file is closed and has no seal, so that the missing seal is not attributed to a later failover.
@@ -508,7 +495,7 @@ impl Upkeep {
     /// numbers.
     fn scan_inodes(&mut self, end: u64) -> Result<u64> {
         let (start, mut found) = (end.saturating_sub(SCAN_STEP), Vec::new());
-        let wants_sealed = self.settings.archive.is_some() || self.settings.repair_after_failover;
+        let wants_sealed = self.settings.archive.is_some();
         let mut each = |key: &[u8], value: &[u8]| {
             let Some(ino) = key::owner(key).filter(|ino| ino.0 < end) else {
                 return false;

@@ -153,6 +153,11 @@ impl Active for Session {
     }
 
     fn prepare_upload(&self, ino: u64) -> Result<Option<ArchivedCopy>> {
+        if let Some(inode) = self.recording(Ino(ino)).map_err(failed)?
+            && self.files.is_too_sparse(Ino(ino), &inode).map_err(failed)?
+        {
+            return Err(Error::TooSparse);
+        }
         self.seal_for_upload(Ino(ino)).map_err(failed)
     }
 }

@@ -40,7 +40,9 @@ struct Description {
     recognised_by: Option<PathBuf>,
     mount: Option<PathBuf>,
     needs_migration: Option<bool>,
-    repair_after_failover: Option<bool>,
+    /// Repair is now the default. The key is accepted for the profiles that were written for 0.5.0 or older.
+    #[serde(rename = "repair_after_failover")]
+    _repair_after_failover: Option<bool>,
     restores_calls: Option<bool>,
     first_step: Option<String>,
     note: Option<String>,
@@ -331,10 +333,6 @@ impl Profile {
     /// Returns true if the PBX cannot start with empty data, so that only `holdfast migrate` adds its units.
     pub fn needs_migration(&self) -> bool {
         self.value(|description| &description.needs_migration) != Some(&false)
-    }
-
-    pub fn repairs_recordings(&self) -> bool {
-        self.value(|description| &description.repair_after_failover) == Some(&true)
     }
 
     /// Returns true if calls survive a failover, also where no unit needs to be killed for that.

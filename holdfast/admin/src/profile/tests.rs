@@ -57,7 +57,7 @@ fn a_profile_changes_and_surrounds_the_units_that_it_extends() {
         vec!["/usr/sbin/asterisk", "/etc/holdfast/asterisk", "/etc/own"].into()
     );
     assert_eq!(units[2]["health_command"], vec!["/bin/true"].into());
-    assert!(profile.repairs_recordings() && text.contains("# InnoDB") && !text.contains("optional"));
+    assert!(text.contains("# InnoDB") && !text.contains("optional"));
 }
 
 #[test]

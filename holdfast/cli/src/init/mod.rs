@@ -96,8 +96,6 @@ impl Init {
                 config.mount.path = self.mount.clone().unwrap_or_else(|| profile.mount());
                 config.classes = profile.classes();
                 config.recordings.keep_ctime = true;
-                // If the profile needs a migration, that turns this on after its import.
-                config.recordings.repair_after_failover = profile.repairs_recordings() && !profile.needs_migration();
             }
             if self.virtual_machines {
                 tolerate_pauses(&mut config);

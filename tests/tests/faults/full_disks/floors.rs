@@ -44,7 +44,7 @@ fn wait_versions(node: &Node, count: u64) {
 fn keep_a_version(active: &Node) {
     let path = directory_of("recordings", &active.mnt()).join("overwritten");
     fs::write(&path, "old").unwrap();
-    fs::write(&path, "new").unwrap();
+    crate::recordings::replace(&path, "new");
     wait_versions(active, 1);
 }
 
@@ -56,7 +56,7 @@ fn takes_snapshot(lab: &Lab, node: &Node, name: &str) -> bool {
 #[test]
 fn versions_go_first_then_logs_then_new_recordings_and_the_database_keeps_writing() {
     let disks = Disks::ext4([VOLUME_MIB; 3]);
-    let lab = lab(disks.options());
+    let lab = lab(disks.options().set("recordings.keep_replaced", true));
     let active = ready(&lab);
     let leave = |mib| disks.of_nodes.iter().for_each(|disk| leave_room(disk, mib));
     let [logs, recordings, database] =
@@ -116,7 +116,7 @@ fn versions_go_first_then_logs_then_new_recordings_and_the_database_keeps_writin
 #[test]
 fn one_short_standby_causes_no_refusal_and_no_deletion() {
     let disks = Disks::ext4([VOLUME_MIB; 3]);
-    let lab = lab(disks.options());
+    let lab = lab(disks.options().set("recordings.keep_replaced", true));
     let active = ready(&lab);
     let standbys = lab.others(active.name());
     keep_a_version(&active);
@@ -170,7 +170,7 @@ fn the_floors_hold_for_inodes_and_the_role_moves_only_to_more_of_them() {
 #[test]
 fn a_larger_volume_on_the_active_node_does_not_raise_the_floors() {
     let disks = Disks::ext4([4 * VOLUME_MIB, VOLUME_MIB, VOLUME_MIB]);
-    let lab = lab(disks.options());
+    let lab = lab(disks.options().set("recordings.keep_replaced", true));
     let active = lab.node("n1");
     crate::versions::switch_to(&lab, active);
     keep_a_version(active);
