@@ -90,8 +90,9 @@ use crate::local::LocalNode;
 use crate::peers::Peers;
 
 /// The log filter that applies unless `RUST_LOG` is set. The FUSE library is silenced because it logs an error whenever
-/// a killed program no longer waits for its reply. Its relevant failures are also returned as errors.
-const LOG_FILTER: &str = "info,fuser=off";
+/// a killed program no longer waits for its reply. Its relevant failures are also returned as errors. The S3
+/// library would log each request that it repeats.
+const LOG_FILTER: &str = "info,fuser=off,object_store=warn";
 /// How long unfinished tasks may take when the async runtime is shut down.
 const RUNTIME_SHUTDOWN_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
 /// How long a graceful stop may take after the active role has been handed over.

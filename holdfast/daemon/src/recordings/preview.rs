@@ -54,7 +54,7 @@ async fn check(session: Option<&Session>, settings: &Settings, force: bool, prep
         Ok(None) => {}
         Ok(Some(id)) => match session.map(archive::all_known) {
             Some(Ok(all)) if all.iter().all(|known| known.id != id) => prepared.notes.push(
-                "Another cluster has used this archive. This cluster will list its recordings, and can purge them.".into(),
+                "If another cluster has used this archive, this one only reads it until `holdfast recordings take-over`.".into(),
             ),
             Some(Err(error)) => {
                 prepared.notes.push(format!("Warning: cannot tell whether another cluster uses this archive: {error}."));

@@ -17,7 +17,7 @@ use holdfast_storage::log::LogReader;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::open::{Opened, recover};
 use holdfast_storage::resync;
-use holdfast_storage::store::identity::hex;
+use holdfast_storage::store::identity::{Identity, hex};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -97,6 +97,15 @@ pub(crate) fn recorded_history(disk: &impl Disk) -> Result<u64, StoreError> {
 pub(crate) fn stored_relations(disk: &impl Disk, store_id: &str) -> Result<BTreeMap<u64, PeerRecord>, StoreError> {
     let stored = read::<StoredRelations>(disk, RELATIONS)?.filter(|stored| stored.store == print(store_id));
     Ok(stored.unwrap_or_default().peers)
+}
+
+/// Returns true if a store that is not open was recovered, or has lost against another side. No leader can then replace
+/// the end of its log, so all of it counts.
+pub(crate) fn never_rejoins(disk: &impl Disk, identity: &Identity) -> Result<bool, StoreError> {
+    let relations = stored_relations(disk, &hex(&identity.store))?;
+    let is_left_out = |peer: &PeerRecord| peer.relation.is_lasting_conflict() && peer.own_stranded.is_some();
+    let has_lost = recover::outlived(disk)?.is_some() || relations.values().any(is_left_out);
+    Ok(has_lost || recover::is_recovering(disk)?)
 }
 
 /// Remembers what is on the disk, so that only changes are written.
