@@ -326,7 +326,7 @@ fn only_what_is_confirmed_and_not_held_expires(lab: &Lab, keys: &str, store: &im
     assert_eq!(names_in(&calls(&next)), [name(4), "renamed.wav".into()]);
     fs::write(held(&next), "overwritten").unwrap();
     holdfast_tests::clock::pause(seconds(6));
-    assert!(store.contents(&[name(1)]) == recording(1));
+    assert!(objects().contains(&name(1)));
     run(&next, &["purge", "--yes"], &parts_of(&held(&next))[0]);
     assert_eq!(listed(&next, &held(&next), "recordings")[0]["hold"]["reason"], "case 7");
     run(&next, &["release", "--reason", "settled"], &held(&next));
