@@ -7,12 +7,16 @@
 //! - reading the archive's marker (its id) and its owner, to notice an outage or a takeover
 
 use std::cell::{Cell, RefCell};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use holdfast_beneath::{TooDeep, is_too_deep};
 use holdfast_config::recordings::Archive as Settings;
 use holdfast_logging::escape::escape;
 use holdfast_proto::recordings::{AuditPosition, FileRecord};
@@ -215,6 +219,9 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
 
     /// Formats an error, with the path of the file if that can be found.
     fn describe(&self, ino: u64, error: &Error) -> String {
+        if let Error::TooDeep(too_deep) = error {
+            return too_deep.to_string();
+        }
         match self.session.file(ino) {
             Ok(Some(file)) => format!("{}: {error:#}", escape(file.path)),
             _ => format!("{error:#}"),
@@ -247,7 +254,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                     self.has_failed.set(true);
                 }
                 // Status names the file. The archive has not failed, so the other files need not wait.
-                Err(error @ Error::TooSparse) => {
+                Err(error @ (Error::TooSparse | Error::TooDeep(_))) => {
                     let why = self.describe(ino, &error);
                     lock(&session.work().backlog).failed(ino, why, session.boottime_ms(), session.unix_ms());
                 }
@@ -281,6 +288,10 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
         let Some(file) = session.file(ino)? else {
             return Ok(None);
         };
+        let path = Path::new(OsStr::from_bytes(&file.path));
+        if is_too_deep(path) {
+            return Err(Error::TooDeep(TooDeep::at(path)));
+        }
         // Until the index has been read, a restored file cannot be matched with its copy and would be sent again.
         if may_be_restored(&file) && !self.has_read_index.get() && self.needs_index()? {
             lock(&session.work().backlog).postpone(ino);

@@ -43,6 +43,8 @@ pub enum Error {
          recordings"
     )]
     TooSparse,
+    #[error(transparent)]
+    TooDeep(holdfast_beneath::TooDeep),
     #[error("it has changed meanwhile")]
     Changed,
     #[error("it is open for writing; run the command again when the call has ended")]

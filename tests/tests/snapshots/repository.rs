@@ -199,6 +199,16 @@ fn each_command_names_a_tree_that_is_too_deep_and_deletes_nothing_for_it() {
         "mkdir -p calls/nested; holdfast classes set recordings calls --all; echo audio >calls/kept.wav; cd calls/nested
         perl -e 'for (1 .. 20) { mkdir qq(d) x 255; chdir qq(d) x 255 or die } open my $file, qq(>deep.wav) or die'",
     );
+    let config = site.active.files().config();
+    let archive = site.work().join("archive");
+    on_mount(&format!(
+        "mkdir {archive:?}; printf '[archive]\nurl = {archive:?}\n' >>{config:?}; holdfast config apply"
+    ));
+    wait_problem(
+        &site.active,
+        "archive-failing",
+        &["calls/nested/ddd", "over 256 levels"],
+    );
     let refusal = |command: &str| {
         let said = on_mount(&format!("holdfast {command} $PWD/calls 2>&1 || echo refused"));
         let is_named = said.contains("calls/nested/ddd") && said.contains("over 256 levels");
