@@ -201,7 +201,8 @@ fn a_restore_asks_first_and_takes_only_a_complete_backup_of_its_own_cluster() {
             &format!("mkdir -p pbx/storage; cd pbx/storage; {script}"),
         )
     };
-    let files = || change("grep -r . .. | sort");
+    // The earlier content of an overwritten recording becomes a file with the time in its name.
+    let files = || change("grep -r --exclude='*.until-*' . .. | sort");
     change("echo 1 >../ini; echo RIFF0 >open.wav; echo 1 >reused.wav; echo 1 >deleted");
     let saved = files();
     sh(&standby, work, &format!("{restic} restic init; {}", script()));
