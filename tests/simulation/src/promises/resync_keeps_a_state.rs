@@ -40,6 +40,8 @@ fn recover_copy(machine: &Machine, seed: u64) -> Result<Option<Recovered>, Store
     let (disk, meta) = (machine.disk.fork(), machine.meta.fork());
     disk.crash(seed);
     meta.crash(seed);
+    // A recovery refuses a full disk, so the operator makes room first.
+    disk.mend();
     let identity = |disk: &FaultyDisk| Identity::read(disk).map(|identity| identity.expect("it is formatted"));
     let open_kept = |disk: FaultyDisk, meta: SimMeta| Kept::open(disk.clone(), meta, identity(&disk)?);
     let current = open::open_to_read(disk.clone(), meta.clone(), identity(&disk)?);
