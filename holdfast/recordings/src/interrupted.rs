@@ -83,6 +83,9 @@ mod tests {
     fn only_a_whole_digest_counts() {
         let digest = blake3::hash(b"audio").to_hex();
         assert!(is_digest(digest.as_bytes()) && is_digest(format!("{}.wav", &digest[..32]).as_bytes()));
-        assert!(!is_digest(b"20270105140900.wav") && !is_digest(&part_name(digest.as_bytes(), 17)));
+        assert!(!is_digest(b"20270105140900.wav"));
+        for name in [digest.to_string(), format!("{digest}.wav")] {
+            assert!(!is_digest(&part_name(name.as_bytes(), 1_799_162_352_127)), "{name}");
+        }
     }
 }
