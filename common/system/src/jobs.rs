@@ -34,14 +34,14 @@ pub fn mark(process: Option<Pid>, device: u32) -> io::Result<()> {
 /// Kills all jobs of the mount with this device, and returns the number of their processes. None of them runs any more
 /// of its program afterwards.
 pub fn end(device: u32) -> usize {
-    let send = |id, signal| {
-        // The process may have ended meanwhile.
-        let _ = Pid::from_raw(id).map(|id| kill_process(id, signal));
+    // Each call fails for a process that has ended meanwhile.
+    let adopt = |id| {
+        let _ = Pid::from_raw(id).map(|id| mark(Some(id), device));
     };
-    // All are stopped first, because a child without the mark could not be found once its parent has died.
-    let stopped = stop_all(|| scan(device), |id| send(id, Signal::STOP));
-    stopped.iter().for_each(|id| send(*id, Signal::KILL));
-    stopped.len()
+    let kill = |id| {
+        let _ = Pid::from_raw(id).map(|id| kill_process(id, Signal::KILL));
+    };
+    kill_all(|| scan(device), adopt, kill)
 }
 
 #[derive(Clone, Copy)]
@@ -92,16 +92,27 @@ fn members(table: &[Entry]) -> Vec<i32> {
     found
 }
 
-/// Stops the members until a scan finds no further one, because a job may fork after a scan. Returns their ids.
-fn stop_all(mut scan: impl FnMut() -> Vec<Entry>, mut stop: impl FnMut(i32)) -> BTreeSet<i32> {
-    let mut stopped = BTreeSet::new();
+/// Kills the members until a scan finds no further one, because a job may fork after a scan. Returns their number.
+///
+/// Members without the mark get it by `adopt` before any is killed, because they cannot be found once their parent has
+/// died. They are not stopped instead, because a parent such as `su` then stops itself too.
+fn kill_all(mut scan: impl FnMut() -> Vec<Entry>, mut adopt: impl FnMut(i32), mut kill: impl FnMut(i32)) -> usize {
+    let mut adopted = BTreeSet::new();
+    let mut killed = BTreeSet::new();
     loop {
-        let mut found = members(&scan());
-        found.retain(|id| stopped.insert(*id));
-        if found.is_empty() {
-            return stopped;
+        let table = scan();
+        let mut found = members(&table);
+        let lacks_mark = |id: &i32| table.iter().any(|entry| entry.id == *id && !entry.is_marked);
+        let unmarked = Vec::from_iter(found.iter().copied().filter(|id| lacks_mark(id) && adopted.insert(*id)));
+        if !unmarked.is_empty() {
+            unmarked.into_iter().for_each(&mut adopt);
+            continue;
         }
-        found.into_iter().for_each(&mut stop);
+        found.retain(|id| killed.insert(*id));
+        if found.is_empty() {
+            return killed.len();
+        }
+        found.into_iter().for_each(&mut kill);
     }
 }
 
@@ -143,12 +154,13 @@ mod tests {
                 all.push((Entry { id, parent, is_marked }, is_job));
             }
             let all = RefCell::new(all);
-            let mut stopped = BTreeSet::<i32>::new();
+            let killed = RefCell::new(BTreeSet::<i32>::new());
             let scan = || Vec::from_iter(all.borrow().iter().map(|(entry, _)| *entry));
-            let killed = stop_all(scan, |id| {
+            // Some living process forks before each action.
+            let act = RefCell::new(|id: i32, is_kill: bool| {
                 let mut all = all.borrow_mut();
                 let (forker, is_job) = all[below(all.len())];
-                if !stopped.contains(&forker.id) {
+                if !killed.borrow().contains(&forker.id) {
                     let child = Entry {
                         id: all.len() as i32 + 2,
                         parent: forker.id,
@@ -156,10 +168,17 @@ mod tests {
                     };
                     all.push((child, is_job));
                 }
-                stopped.insert(id);
+                for (entry, _) in all.iter_mut() {
+                    entry.is_marked |= entry.id == id && !is_kill;
+                    if entry.parent == id && is_kill {
+                        entry.parent = 1;
+                    }
+                }
+                killed.borrow_mut().extend(is_kill.then_some(id));
             });
-            for (entry, is_job) in all.into_inner() {
-                assert_eq!(killed.contains(&entry.id), is_job, "seed {seed}");
+            kill_all(scan, |id| act.borrow_mut()(id, false), |id| act.borrow_mut()(id, true));
+            for (entry, is_job) in all.borrow().iter() {
+                assert_eq!(killed.borrow().contains(&entry.id), *is_job, "seed {seed}");
             }
         }
     }
