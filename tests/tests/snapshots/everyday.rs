@@ -14,7 +14,7 @@ fn a_generated_password_must_be_shown_and_one_file_comes_back() {
     };
     let run = |node, command: &str| sh(node, work.path(), &script(node, command));
     let fail = |command: &str, because: &str| {
-        let output = try_sh(&standby, work.path(), &script(&standby, command));
+        let output = try_sh(&active, work.path(), &script(&active, command));
         assert!(
             !output.status.success() && text(&output.stderr).contains(because),
             "{output:?}"
@@ -45,7 +45,7 @@ fn a_generated_password_must_be_shown_and_one_file_comes_back() {
         "101\nold\n"
     );
     run(
-        &standby,
+        &active,
         &format!("cd out; RESTIC_CACHE_DIR=$OLDPWD/cache {get} $mount/greeting"),
     );
     fail(&format!("{get} $mount/greeting --to out"), "exists");

@@ -14,7 +14,7 @@ use crate::procedure::{Flags, Screen, config_file};
 
 /// Copy one file or directory out of a backup. Calls are not affected, and nothing is overwritten
 ///
-/// It works on any node, and fails if the backup does not have the path. The copy has its original owner and mode. A
+/// Run it on the active node. It fails if the backup does not have the path. The copy has its original owner and mode. A
 /// database comes only as a whole.
 #[derive(Args)]
 #[command(after_help = "\

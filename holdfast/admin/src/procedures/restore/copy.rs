@@ -1,5 +1,5 @@
 //! `holdfast backup get`: copies one file or directory out of a backup. It changes no existing file, so it needs neither
-//! a stop of the PBX nor a procedure, and it works on any node.
+//! a stop of the PBX nor a procedure.
 
 use std::path::{Path, PathBuf};
 
@@ -12,6 +12,7 @@ use super::download::{Download, classes};
 use crate::backup::{Backup, Repository};
 use crate::escape;
 use crate::procedures::Context;
+use crate::restore::marker::active_here;
 use crate::restore::{Rules, Selection};
 
 pub struct Get<'a> {
@@ -29,6 +30,8 @@ pub struct Get<'a> {
 impl Get<'_> {
     /// Returns the path of the copy.
     pub fn run(&self, cx: &Context<'_>) -> Result<PathBuf> {
+        // Only the active node tells which recordings have been deleted since the backup.
+        active_here(&cx.status()?)?;
         let config = cx.config()?;
         let name = escape::path(self.path);
         let directories = Vec::from_iter(binds(&config.units).into_iter().chain(links(&config.units)));
