@@ -116,6 +116,10 @@ fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Promise {
     }
     check(model.copied_out.is_none(), "a copy is left")?;
     check(!model.is_read_only, "the mount stays read-only")?;
+    check(
+        !model.are_jobs_guarded || model.is_set_aside || model.has_binds || waits_for_operator,
+        "the jobs stay guarded",
+    )?;
     if is_installation {
         return check(
             model.is_installed || !model.has_some_files,

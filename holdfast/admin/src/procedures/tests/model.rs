@@ -62,6 +62,7 @@ pub(super) struct Model {
     pub has_old_pbx: bool,
     pub old_runs: bool,
     pub old_is_enabled: bool,
+    pub are_jobs_guarded: bool,
     pub is_set_aside: bool,
     pub is_configured: bool,
     pub has_binds: bool,
@@ -287,6 +288,8 @@ impl Model {
                     .or(self.is_set_aside.then_some("a pass runs after the point of no return"));
                 self.copy = self.old_data;
             }
+            Action::GuardJobs => self.are_jobs_guarded = true,
+            Action::UnguardJobs => self.are_jobs_guarded = false,
             Action::StartOldPbx => (self.old_is_enabled, self.old_runs) = (true, true),
             Action::Prepare(node) => {
                 ensure!(!self.nodes[*node].is_down, "the node is down");
@@ -367,8 +370,6 @@ impl Model {
             | Action::TestRepository
             | Action::BackUp
             | Action::SurveyOldPbx
-            | Action::GuardJobs
-            | Action::UnguardJobs
             | Action::SwitchFrom(_)
             | Action::EndImport
             | Action::DeleteDownload
