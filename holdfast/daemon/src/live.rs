@@ -97,7 +97,7 @@ pub(crate) fn class_rules(config: &Config) -> Arc<[ClassRule]> {
 }
 
 /// Returns a name and a fingerprint for each of `[alerts]`, `[recordings]` and `[archive]`. Each name includes the
-/// version, because another release may have other keys and defaults.
+/// version and the commit, because another build may have other keys and defaults.
 fn fingerprints(config: &Config) -> Vec<(String, String)> {
     let monitoring = holdfast_config::monitoring::load(config).ok();
     let alerts = monitoring.is_some().then_some("alerts");
@@ -106,7 +106,11 @@ fn fingerprints(config: &Config) -> Vec<(String, String)> {
         let keys = all.iter().filter(|(key, _)| settings::section(key) == table);
         let text = String::from_iter(keys.flat_map(|(key, value)| [key.as_str(), "=", value, "\n"]));
         (
-            format!("{table} of {}", env!("CARGO_PKG_VERSION")),
+            format!(
+                "{table} of {}/{}",
+                env!("CARGO_PKG_VERSION"),
+                holdfast_config::version::commit()
+            ),
             format!("variant {:.8}", blake3::hash(text.as_bytes()).to_hex()),
         )
     };

@@ -117,10 +117,12 @@ pub(super) fn files_agree(cx: &Context<'_>) -> Result<State> {
         };
         daemon.answer(DIFF_WITHIN, call).await
     })?;
+    // `[recordings]` takes effect without a restart. Its defaults depend on the release, so equal files may seem to
+    // differ there in the middle of an upgrade.
     let mut shared = nodes
         .iter()
         .flat_map(|node| &node.file)
-        .filter(|(key, _)| settings::is_shared(key));
+        .filter(|(key, _)| settings::is_shared(key) && settings::section(key) != "recordings");
     let differs = |(key, value): &(&String, &String)| {
         nodes
             .iter()

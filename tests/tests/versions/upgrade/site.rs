@@ -62,7 +62,8 @@ fn the_archive_its_legal_holds_and_the_kept_versions_survive_a_rolling_upgrade()
         return skip(NEEDS_RELEASE);
     };
     let archive = folder();
-    let lab = old_lab_with(&old, "--settings", &format!("archive.url = {:?}", archive.path()));
+    let settings = format!("archive.url = {:?}\nrecordings.keep_s = '30d'", archive.path());
+    let lab = old_lab_with(&old, "--settings", &settings);
     let first = ready(&lab);
     let recording = |node: &Node, name: &str| node.mnt().join("recordings").join(name);
     directory_of("recordings", &first.mnt());
@@ -86,6 +87,9 @@ fn the_archive_its_legal_holds_and_the_kept_versions_survive_a_rolling_upgrade()
         let call = recording(active, &format!("call-{calls}"));
         fs::write(&call, format!("call {calls}")).unwrap();
         wait_archived(active, &call);
+        // `[recordings]` has keys whose defaults depend on the release.
+        let said = status(active);
+        assert!(!said.contains("config-differs"), "{said}");
     });
 
     let truncated = recording(&active, "truncated");
