@@ -127,6 +127,11 @@ pub fn within(volume: &impl Volume, path: &[u8]) -> impl Iterator<Item = Result<
         .flat_map(move |ending| scan(volume, [COPIES, path, ending].concat()))
 }
 
+/// The copies whose paths begin with these bytes.
+pub(crate) fn starting_with(volume: &impl Volume, start: &[u8]) -> impl Iterator<Item = Result<Listed>> {
+    scan(volume, [COPIES, start].concat())
+}
+
 /// All copies whose keys follow this one. The empty key selects everything.
 pub(crate) fn after(volume: &impl Volume, key: Bytes) -> impl Iterator<Item = Result<Listed>> {
     volume

@@ -5,8 +5,16 @@
 //! ended while it was open. It has no seal then, and only such a file has its WAV header repaired automatically.
 //!
 //! A restarted recorder often truncates the file. The audio that it had is then kept as a *part*, which is an ordinary
-//! recording in the same directory.
+//! recording in the same directory. A purge or a legal hold that names the file includes its parts.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::{Result, Volume, catalog};
+
+/// What stands between the stem of a part's name and its time.
+const UNTIL: &str = ".until-";
 /// The longest name of a file, in bytes.
 const NAME_MAX: usize = 255;
 /// A longer ending of a name is not an extension.
@@ -24,7 +32,7 @@ fn split_extension(name: &[u8]) -> (&[u8], &[u8]) {
 /// Returns `STEM.until-TIME.EXTENSION`, the name for the audio that the file `name` had until it was truncated.
 pub fn part_name(name: &[u8], truncated_unix_ms: u64) -> Vec<u8> {
     let (stem, extension) = split_extension(name);
-    let until = format!(".until-{truncated_unix_ms}");
+    let until = format!("{UNTIL}{truncated_unix_ms}");
     let room = NAME_MAX - until.len() - extension.len();
     if stem.len() <= room {
         return [stem, until.as_bytes(), extension].concat();
@@ -34,6 +42,43 @@ pub fn part_name(name: &[u8], truncated_unix_ms: u64) -> Vec<u8> {
     let is_continuation = |byte: u8| byte & 0xc0 == 0x80;
     let end = (0..=room - hash.len()).rfind(|end| !is_continuation(stem[*end]));
     [&stem[..end.unwrap_or(0)], hash.as_bytes(), until.as_bytes(), extension].concat()
+}
+
+/// Returns the path of the part that this file gets at this time.
+fn part_path(path: &[u8], truncated_unix_ms: u64) -> Vec<u8> {
+    let slash = path.iter().rposition(|byte| *byte == b'/');
+    let (directory, name) = path.split_at(slash.map_or(0, |slash| slash + 1));
+    [directory, &part_name(name, truncated_unix_ms)].concat()
+}
+
+/// Splits the path of a part before its time, and returns the beginning and the time.
+fn split_time(part: &[u8]) -> Option<(&[u8], u64)> {
+    let at = part.windows(UNTIL.len()).rposition(|word| word == UNTIL.as_bytes())?;
+    let (start, rest) = part.split_at(at + UNTIL.len());
+    let time = rest.split(|byte| *byte == b'.').next()?;
+    Some((start, str::from_utf8(time).ok()?.parse().ok()?))
+}
+
+pub(crate) fn is_part_of(part: &[u8], path: &[u8]) -> bool {
+    split_time(part).is_some_and(|(_, time)| part_path(path, time) == part)
+}
+
+/// Returns the paths together with those of their parts, on the mount and in the archive.
+pub(crate) fn with_parts(volume: &impl Volume, paths: &[Bytes]) -> Result<Vec<Bytes>> {
+    catalog::follow_directories(volume)?;
+    let mut all = BTreeSet::from_iter(paths.iter().cloned());
+    for path in paths.iter().filter(|path| !path.is_empty()) {
+        let example = part_path(path, volume.unix_ms());
+        let Some((start, _)) = split_time(&example) else {
+            continue;
+        };
+        let mut found = volume.paths_starting_with(start)?;
+        for listed in catalog::starting_with(volume, start) {
+            found.push(listed?.path);
+        }
+        all.extend(found.into_iter().filter(|part| is_part_of(part, path)));
+    }
+    Ok(Vec::from_iter(all))
 }
 
 /// Returns true if the name may be a digest of the file's content. A PBX that gives an interrupted recording such a
@@ -65,6 +110,11 @@ mod tests {
             ("1.2.3.4-a-long-call-id", "1.2.3.4-a-long-call-id.until-17"),
         ] {
             assert_eq!(part_name(name.as_bytes(), 17), part.as_bytes());
+            let is_part_in_calls_of = |path: String| is_part_of(format!("calls/{part}").as_bytes(), path.as_bytes());
+            assert!(is_part_in_calls_of(format!("calls/{name}")));
+            for other in [name.into(), format!("calls/x{name}"), format!("calls/{name}.mp3")] {
+                assert!(!is_part_in_calls_of(other));
+            }
         }
     }
 

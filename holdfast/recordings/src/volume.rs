@@ -83,6 +83,8 @@ pub trait Volume {
     fn file(&self, ino: u64) -> Result<Option<File>>;
     /// The recordings at or below a path. Returns `None` if that is neither a recording nor a directory.
     fn recordings(&self, path: &Bytes) -> Result<Option<Vec<File>>>;
+    /// The paths on the mount that are `start` with a longer last name.
+    fn paths_starting_with(&self, start: &[u8]) -> Result<Vec<Bytes>>;
     /// Those of the recordings that still have a file anywhere on the mount.
     fn existing(&self, among: &BTreeSet<RecordingId>) -> Result<BTreeSet<RecordingId>>;
     /// Reads a part of a file.

@@ -7,7 +7,7 @@ use std::path::Path;
 use holdfast_tests::clock::pause;
 
 use super::archive::{configure, name, record, recording, wait_archived};
-use super::{calls, listed, names_in, options, run, try_run, wait_until};
+use super::{calls, listed, names_in, options, parts_of, run, try_run, wait_until};
 use crate::common::classes::directory_of;
 use crate::common::{content, lab, ready, seconds, status, wait_problem};
 
@@ -121,5 +121,25 @@ fn each_reason_of_a_hold_ends_separately_and_a_purge_leaves_unnamed_prompts() {
     assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("may be a prompt"));
     assert!(!call.exists() && prompt.exists());
     run(&active, &["purge", "--yes"], &prompt);
+    assert!(names_in(&root.path().join("recordings")).is_empty());
+}
+
+#[test]
+fn a_hold_and_a_purge_of_a_call_include_its_parts() {
+    let (root, lab) = (tempfile::tempdir().unwrap(), lab(options()));
+    let active = ready(&lab);
+    let call = directory_of("recordings", &active.mnt()).join("call.wav");
+    for audio in ["before the failover", "after it"] {
+        fs::write(&call, audio).unwrap();
+    }
+    configure(&active, &format!("url = {:?}", root.path()));
+    wait_archived(&active, 2);
+    let part = parts_of(&call).remove(0);
+
+    run(&active, &["hold", "--reason", "case 1"], &call);
+    assert!(!try_run(&active, &["purge", "--yes"], &part).status.success() && part.exists());
+    run(&active, &["release", "--reason", "case 1"], &call);
+    fs::remove_file(&part).unwrap();
+    run(&active, &["purge", "--yes"], &call);
     assert!(names_in(&root.path().join("recordings")).is_empty());
 }

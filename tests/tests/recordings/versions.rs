@@ -79,10 +79,12 @@ fn truncated_audio_becomes_an_ordinary_file_beside_the_recording() {
     assert_eq!(names_in(&calls(&next)).len(), 11);
     assert!(listed(&next, &next.mnt(), "versions").is_empty());
 
-    // A part is a recording of its own.
+    // A part can be purged alone, and a purge of its recording includes it.
     let large = calls(&next).join("large");
     run(&next, &["purge", "--yes"], &parts_of(&large)[0]);
     assert!(large.exists() && parts_of(&large).len() == 1);
+    run(&next, &["purge", "--yes"], &large);
+    assert!(!large.exists() && parts_of(&large).is_empty());
     assert_same(&lab);
 
     stop(&first);

@@ -220,6 +220,17 @@ impl Volume for Session {
         Ok((is_directory || !files.is_empty()).then_some(files))
     }
 
+    fn paths_starting_with(&self, start: &[u8]) -> Result<Vec<Bytes>> {
+        let slash = start.iter().rposition(|byte| *byte == b'/');
+        let (directory, name) = start.split_at(slash.map_or(0, |slash| slash + 1));
+        let Some(found) = self.find(&Bytes::copy_from_slice(directory)).map_err(failed)? else {
+            return Ok(Vec::new());
+        };
+        let prefix = key::dirent(found.ino, name);
+        let path_of = |key: Bytes| [start, &key[prefix.len()..]].concat().into();
+        self.scan(prefix.clone()).map(|entry| Ok(path_of(entry?.0))).collect()
+    }
+
     fn existing(&self, among: &BTreeSet<RecordingId>) -> Result<BTreeSet<RecordingId>> {
         let (mut inos, mut ids) = (Vec::new(), BTreeSet::new());
         if among.is_empty() {

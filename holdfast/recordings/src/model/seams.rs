@@ -131,6 +131,13 @@ impl Volume for Cluster {
         Ok((!files.is_empty() || !path.ends_with(b".wav")).then_some(files))
     }
 
+    fn paths_starting_with(&self, start: &[u8]) -> Result<Vec<Bytes>> {
+        let files = self.recordings(&Bytes::new())?.into_iter().flatten();
+        Ok(Vec::from_iter(
+            files.map(|file| file.path).filter(|path| path.starts_with(start)),
+        ))
+    }
+
     fn existing(&self, among: &BTreeSet<RecordingId>) -> Result<BTreeSet<RecordingId>> {
         Ok(among
             .iter()

@@ -10,6 +10,7 @@ use holdfast_proto::recordings::LegalHold;
 use super::{Choice, Parts, Purge};
 use crate::archive::{Archive, holds};
 use crate::catalog::{self, Listed, put};
+use crate::interrupted::{is_part_of, with_parts};
 use crate::{Error, Result, Volume, carried, hold, is_within};
 
 /// Stands in for the reason of a hold that an earlier release has put on a recording without an archived copy.
@@ -56,12 +57,13 @@ impl Purge {
     /// Finds everything that could expire at these paths. That includes the copies of files that have been moved out of
     /// the directories of recordings.
     pub fn select_for_hold(volume: &impl Volume, paths: &[Bytes]) -> Result<Self> {
-        Self::gather(volume, paths, Choice::All, None)
+        Self::gather(volume, &with_parts(volume, paths)?, Choice::All, None)
     }
 
-    /// Returns true if a selected recording is at or below the path.
+    /// Returns true if a selected recording is at or below the path, or is a part of it.
     pub fn has_any_within(&self, path: &[u8]) -> bool {
-        self.recordings.values().any(|parts| is_within(&parts.path, path))
+        let mut selected = self.recordings.values().map(|parts| &parts.path);
+        selected.any(|found| is_within(found, path) || is_part_of(found, path))
     }
 
     /// Returns true if a selected file is closed, and its content is not archived yet.

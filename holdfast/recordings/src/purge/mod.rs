@@ -19,6 +19,7 @@ use bytes::Bytes;
 
 use crate::archive::{Archive, holds};
 use crate::catalog::{self, Listed, copy_id};
+use crate::interrupted::{is_part_of, with_parts};
 use crate::prompts::Prompts;
 use crate::watch::Watch;
 use crate::{Error, File, Hash, RecordingId, Result, Version, Volume, is_within, names};
@@ -156,7 +157,10 @@ fn refusal(file: &File) -> Option<Error> {
 impl Purge {
     /// Finds what the paths name. This removes nothing. A directory does not name the `prompts` in it.
     pub fn select(volume: &impl Volume, paths: &[Bytes], choice: Choice<'_>, prompts: &Prompts) -> Result<Self> {
-        Self::gather(volume, paths, choice, Some(prompts))
+        match choice {
+            Choice::Id(_) => Self::gather(volume, paths, choice, Some(prompts)),
+            _ => Self::gather(volume, &with_parts(volume, paths)?, choice, Some(prompts)),
+        }
     }
 
     /// Returns a failure for each file that stays because it may be a prompt.
@@ -231,7 +235,7 @@ impl Purge {
         }
         for path in absent.into_iter().filter(|_| !is_expiry) {
             let mut found = purge.recordings.values().map(|parts| &parts.path).chain(&purge.spared);
-            if purge.refusals.is_empty() && !found.any(|found| is_within(found, path)) {
+            if purge.refusals.is_empty() && !found.any(|found| is_within(found, path) || is_part_of(found, path)) {
                 purge
                     .refusals
                     .push(Outcome::Failed(path.clone(), Error::NoSuchRecording));

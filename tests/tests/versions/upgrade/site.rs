@@ -106,8 +106,13 @@ fn the_archive_its_legal_holds_and_the_kept_versions_survive_a_rolling_upgrade()
     assert_eq!(content(&recording(&active, "archived")), b"archived");
     run(&active, &["verify", "--archive"], &active.mnt());
     let held = recording(&active, "held");
-    holdfast(&active, &format!("recordings purge --yes {}", held.display())).unwrap_err();
-    assert_eq!(content(&held), b"held");
+    assert!(archive.path().join(".holdfast/owner").exists());
+    for reason in ["case 1", "case 2"] {
+        holdfast(&active, &format!("recordings purge --yes {}", held.display())).unwrap_err();
+        assert_eq!(content(&held), b"held");
+        run(&active, &["release", "--reason", reason], &held);
+    }
+    run(&active, &["purge", "--yes"], &held);
 }
 
 fn class(path: &Path) -> String {
