@@ -152,3 +152,26 @@ fn only_a_resync_replaces_a_database_that_does_not_open() {
     assert!(Rocks::corruption_in(folder.path()).is_some());
     assert!(Rocks::create_for_resync(folder.path()).unwrap().corruption().is_some());
 }
+
+#[test]
+fn a_database_without_its_list_of_files_is_corrupt() {
+    for lost in ["CURRENT", "MANIFEST"] {
+        let folder = tempfile::tempdir().unwrap();
+        drop(Rocks::create(folder.path()).unwrap());
+        for entry in std::fs::read_dir(folder.path()).unwrap().map(Result::unwrap) {
+            if entry.file_name().to_str().unwrap().starts_with(lost) {
+                std::fs::remove_file(entry.path()).unwrap();
+            }
+        }
+        assert!(Rocks::open(folder.path()).is_err());
+        assert!(Rocks::create_for_resync(folder.path()).unwrap().corruption().is_some());
+    }
+}
+
+#[test]
+fn a_database_that_is_in_use_is_not_corrupt() {
+    let folder = tempfile::tempdir().unwrap();
+    let _in_use = Rocks::create(folder.path()).unwrap();
+    assert!(Rocks::open(folder.path()).is_err());
+    assert_eq!(Rocks::corruption_in(folder.path()), None);
+}

@@ -1,10 +1,13 @@
-//! The file `meta/corrupt`, which records that RocksDB has found corruption in its own files.
+//! The file `meta/corrupt`, which records that RocksDB's files are corrupt or incomplete.
 //!
 //! Corruption shows only when the damaged part is read. Without this record, a restarted node would seem healthy.
 
 use crate::disk::real::RealDisk;
 use crate::disk::{Disk as _, state_file};
 use crate::error::{StoreError, chain};
+use std::ffi::OsStr;
+use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -19,6 +22,13 @@ pub(super) struct Corruption {
 
 fn open(folder: &Path) -> Result<RealDisk, StoreError> {
     RealDisk::open(folder).map_err(StoreError::disk("opening", "meta"))
+}
+
+/// Returns true if the directory exists, but `CURRENT` or the manifest that it names does not.
+fn lacks_manifest(folder: &Path) -> bool {
+    let current = std::fs::read(folder.join("CURRENT"));
+    let manifest = current.and_then(|name| folder.join(OsStr::from_bytes(name.trim_ascii_end())).metadata());
+    folder.is_dir() && manifest.is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
 impl Corruption {
@@ -47,11 +57,27 @@ impl Corruption {
 
     /// Records the error if it is the first that shows corruption.
     pub(super) fn note(&self, error: &rocksdb::Error) {
+        if error.kind() == rocksdb::ErrorKind::Corruption {
+            self.record(error.as_ref());
+        }
+    }
+
+    /// Like `note`, for an existing database that does not open. RocksDB gives the error another kind if the list of
+    /// its files is missing.
+    pub(super) fn note_unopened(&self, error: &rocksdb::Error) {
+        match self.folder.as_deref().is_some_and(lacks_manifest) {
+            true => self.record(error.as_ref()),
+            false => self.note(error),
+        }
+    }
+
+    /// Records the reason, unless there is one already.
+    pub(super) fn record(&self, why: &str) {
         let Some(folder) = &self.folder else { return };
-        if error.kind() != rocksdb::ErrorKind::Corruption || self.why.set(error.to_string()).is_err() {
+        if self.why.set(why.to_owned()).is_err() {
             return;
         }
-        let written = open(folder).and_then(|disk| state_file::write_plain(&disk, FILE, &format!("{error}\n")));
+        let written = open(folder).and_then(|disk| state_file::write_plain(&disk, FILE, &format!("{why}\n")));
         if let Err(error) = written {
             tracing::error!(
                 error = chain(&error),

@@ -35,6 +35,8 @@ pub trait Meta: Send + Sync + 'static {
     fn flush(&self) -> Result<(), StoreError>;
     /// Returns the error that has shown this database to be corrupt. That outlasts a restart, until `reset`.
     fn corruption(&self) -> Option<&str>;
+    /// Records corruption that the database cannot find itself, for the next start.
+    fn note_corruption(&self, _why: &str) {}
     /// Replaces the database with an empty one. The copy that `save_copy` has made stays.
     fn reset(self) -> Result<Self, StoreError>
     where

@@ -94,7 +94,10 @@ impl Rocks {
         let mut options = Self::options();
         options.create_if_missing(create);
         let corruption = Arc::new(Corruption::load(folder));
-        let opened = rocksdb::DB::open(&options, folder).inspect_err(|error| corruption.note(error));
+        let opened = rocksdb::DB::open(&options, folder).inspect_err(|error| match create {
+            true => corruption.note(error),
+            false => corruption.note_unopened(error),
+        });
         Self::new(opened, folder, folder.join(COPY)).map(|rocks| Self { corruption, ..rocks })
     }
 
@@ -216,6 +219,10 @@ impl Meta for Rocks {
 
     fn corruption(&self) -> Option<&str> {
         self.corruption.why()
+    }
+
+    fn note_corruption(&self, why: &str) {
+        self.corruption.record(why);
     }
 
     fn reset(self) -> Result<Self, StoreError> {

@@ -176,6 +176,10 @@ fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Exten
     }
     let clean = read_clean(&disk)? == Some(recovered.last) && recovered.torn.is_none();
     let stored = stored_index(&meta)?;
+    if stored < checkpoint {
+        // RocksDB opens a database whose manifest was cut short, in an earlier state.
+        meta.note_corruption("it has lost changes that were on the disk");
+    }
     if stored > recovered.last || stored < checkpoint {
         return Err(StoreError::Identity {
             path: "meta".into(),

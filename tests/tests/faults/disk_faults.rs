@@ -222,6 +222,26 @@ fn corrupt_metadata_outlasts_a_restart_and_is_repaired_once_both_peers_are_healt
     assert_same(&lab);
 }
 
+#[test]
+fn metadata_that_has_lost_files_or_changes_is_repaired() {
+    let lab = lab(LabOptions::default());
+    let active = ready(&lab);
+    let standby = lab.others(active.name())[0];
+    let meta = standby.files().store().join("meta");
+    for name in ["CURRENT", "all files"] {
+        write(active.mnt().join(name), "x").within(PATIENCE).unwrap().unwrap();
+        lab.wait_all_up_to_date(PATIENCE).unwrap();
+        stop(standby);
+        match name {
+            "CURRENT" => fs::remove_file(meta.join(name)).unwrap(),
+            _ => fs::remove_dir_all(&meta).unwrap(),
+        }
+        standby.start().unwrap();
+        lab.wait_all_up_to_date(PATIENCE * 3).unwrap();
+        assert_same(&lab);
+    }
+}
+
 /// A PBX that starts a direct read when the file `read` appears. While that read waits for the disk, the PBX can be
 /// neither stopped nor killed. (A read through the page cache could be killed.)
 const READER: &str = "until test -e {dir}/read; do sleep 0.1; done; exec dd if={mnt}/file iflag=direct";
