@@ -14,7 +14,7 @@ use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::write::request::{Failure, Request, Wait};
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::recordings::Reason;
-use holdfast_storage::plan::op::{Op, Reply, Step};
+use holdfast_storage::plan::op::{Op, Refusal, Reply, Step};
 use holdfast_storage::types::{Ino, MAX_WRITE};
 use std::sync::Arc;
 
@@ -182,11 +182,15 @@ impl Recordings {
     /// Creates the new inode for a truncation. The remaining steps run in the callback of that creation.
     fn truncate(self: Arc<Self>, request: Request, target: Truncation, read_pool: Arc<ReadPool>) {
         let (backend, deadline_ms) = (Arc::clone(&self.backend), request.deadline_ms);
+        // A part is a new recording, so the floor of its directory's class applies.
+        let parent = target.place.parent;
         // This keeps the new inode from being reaped as an orphan.
         let making = self.orphans.begin_creation();
         let created = move |outcome: Result<Reply, Failure>| {
             let new = match outcome {
                 Ok(reply) => reply::inode(reply).0,
+                // Without room for the part, the file keeps its audio.
+                Err(failure @ Failure::Refused(Refusal::NoSpace)) => return request.refuse(failure),
                 Err(failure @ Failure::Refused(_)) => return self.give_up(request, &target.place.path, None, failure),
                 Err(failure) => {
                     self.orphans.request_scans();
@@ -208,7 +212,7 @@ impl Recordings {
         };
         backend.submit(Request {
             op: Op::CreateUnnamed {
-                parent: Ino::ROOT,
+                parent,
                 mode: 0o600,
                 caller: ROOT,
             },

@@ -144,6 +144,7 @@ fn the_floors_hold_for_inodes_and_the_role_moves_only_to_more_of_them() {
     let active = ready(&lab);
     let standbys = lab.others(active.name());
     let recordings = directory_of("recordings", &active.mnt());
+    fs::write(recordings.join("earlier"), "audio").unwrap();
     assert!(takes_snapshot(&lab, &active, "first"));
     for standby in &standbys {
         leave_inodes(disks.of(standby.name()), 900);
@@ -158,6 +159,8 @@ fn the_floors_hold_for_inodes_and_the_role_moves_only_to_more_of_them() {
     wait_problem(&active, "space-below-floor", &["new recordings get ENOSPC"]);
     pause(seconds(3));
     assert_refused(fs::write(recordings.join("call"), "audio"));
+    assert_refused(fs::write(recordings.join("earlier"), "other audio"));
+    assert_eq!(fs::read(recordings.join("earlier")).unwrap(), b"audio");
     fs::write(active.mnt().join("table"), "row").unwrap();
 
     for standby in &standbys {
