@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,6 +41,8 @@ pub struct Work {
     pub missing: Mutex<BTreeSet<Bytes>>,
     /// Wakes the audit when index entries need to be rewritten. See `Volume::note_moved_copies`.
     pub copies_moved: tokio::sync::Notify,
+    /// Set after a change of a legal hold, which a copy of the cluster's disks does not know. The owner then renews at once.
+    pub is_renewal_wanted: AtomicBool,
     pub backlog: Mutex<Backlog>,
     pub report: Mutex<Report>,
 }

@@ -11,6 +11,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -205,7 +206,8 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                 if !is_owned || lock(&session.work().report).outage.is_some() {
                     self.has_failed.set(true);
                 }
-                if is_owned && session.boottime() >= renewal_due {
+                let is_wanted = || session.work().is_renewal_wanted.swap(false, Ordering::Relaxed);
+                if is_owned && (is_wanted() || session.boottime() >= renewal_due) {
                     renewal_due = session.boottime() + RENEW_EVERY;
                     if let Err(error) = archive.renew_ownership(session).await {
                         tracing::warn!(%error, "cannot renew the ownership of the archive; retrying later");

@@ -136,7 +136,10 @@ fn a_hold_and_a_purge_of_a_call_include_its_parts() {
     wait_archived(&active, 2);
     let part = parts_of(&call).remove(0);
 
+    let owner = || content(&root.path().join(".holdfast/owner"));
+    let known_to_a_clone = owner();
     run(&active, &["hold", "--reason", "case 1"], &call);
+    wait_until("the renewal of the ownership", || owner() != known_to_a_clone);
     assert!(!try_run(&active, &["purge", "--yes"], &part).status.success() && part.exists());
     run(&active, &["release", "--reason", "case 1"], &call);
     fs::remove_file(&part).unwrap();

@@ -3,6 +3,7 @@
 //! A legal hold keeps a recording from expiring or being purged. The *catalog* is the cluster's list of archived
 //! copies. A *reindex* reads the archive's own index, and adds the copies that the catalog lacks.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -228,6 +229,7 @@ async fn hold(
             return Ok(());
         };
         drop(exclusive);
+        session.work().is_renewal_wanted.store(true, Ordering::Relaxed);
         report(path, outcome).await?;
     }
 }
