@@ -60,6 +60,7 @@ cat >"$work/settings.toml" <<END
 store.path = "$work/{node}"
 archive.url = "$work/archive"
 recordings.keep_s = "36500d"
+recordings.keep_replaced = true
 END
 holdfast-lab up --no-agent --log-mib 128 --settings "$work/settings.toml"
 active=$(holdfast-lab status --json | jq --raw-output .active)
@@ -68,10 +69,12 @@ mount=$HOLDFAST_LAB_DIR/$active/mnt
 mkdir "$mount/calls"
 setfattr --name holdfast.class --value recordings "$mount/calls"
 echo "only in the archive" >"$mount/calls/archived"
-# A small version is copied, and a large one keeps its inode.
 printf '%5000s' first >"$mount/calls/small"
 printf '%100000s' first >"$mount/calls/large"
-echo second | tee "$mount"/calls/{small,large} >/dev/null
+for name in small large; do
+    echo second >"$mount/calls/new"
+    mv "$mount/calls/new" "$mount/calls/$name"
+done
 wait_until is_archived
 holdfast-lab exec "$active" -- holdfast recordings hold --reason "case 7" "$mount/calls/large"
 holdfast-lab exec "$active" -- holdfast recordings hold --reason "case 8" "$mount/calls/large"
