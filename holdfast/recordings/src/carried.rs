@@ -167,7 +167,11 @@ pub fn import(volume: &impl Volume, list: &CarriedList) -> Result<()> {
                 known.reason = both.reason;
             }
         }
-        volume.commit(None, joined.into_iter().map(|(key, hold)| put(key, &hold)).collect())?;
+        let changes = joined.into_iter().map(|(key, hold)| put(key, &hold));
+        volume.commit(
+            None,
+            changes.chain([(hold::foreign_key(), Some(Bytes::new()))]).collect(),
+        )?;
     }
     // A commit may have two times for one file. Sorting puts the later one last.
     let mut times = Vec::from_iter(&list.times);

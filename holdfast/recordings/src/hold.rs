@@ -59,6 +59,12 @@ pub(crate) fn reason_key(reason: &str) -> Bytes {
         .into()
 }
 
+/// Returns the key of the empty record which says that holds have come from a backup or from another owner of the
+/// archive. The reasons that have ended there are unknown.
+pub(crate) fn foreign_key() -> Bytes {
+    Bytes::from_static(b"mrec/reason/")
+}
+
 fn key(id: RecordingId) -> Bytes {
     [&b"mrec/held/"[..], &id.0.to_be_bytes()].concat().into()
 }

@@ -200,6 +200,7 @@ impl Archive {
         // If an entry cannot be read, the archive does not count as indexed, and nothing is deleted from it.
         self.read_index(volume, pause).await?;
 
+        volume.commit(None, vec![(hold::foreign_key(), Some(Bytes::new()))])?;
         self.store_record(volume, &own)?;
         volume.sync()?;
         volume.note_moved_copies();

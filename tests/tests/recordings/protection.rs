@@ -44,6 +44,8 @@ fn a_second_cluster_only_reads_an_archive_until_it_takes_it_over() {
     // The guest has read the index before this hold, and must know it after the takeover.
     run(&former, &["hold", "--reason", "case 7"], &calls(&former).join(name(1)));
     run(&guest, &["take-over", "--yes"], Path::new(""));
+    let ended_before = ["release", "--reason", "case 6"];
+    assert!(!try_run(&guest, &ended_before, &held).status.success());
     assert!(!try_run(&guest, &["purge", "--yes"], &held).status.success());
     record(&former, 4..5);
     wait_problem(&former, "archive-failing", &["!", "another cluster"]);

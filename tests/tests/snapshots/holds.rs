@@ -58,7 +58,8 @@ fn a_restore_applies_the_holds_of_the_newest_backup_or_else_stops_the_expiry() {
     );
     run(
         &active,
-        "holdfast recordings release --reason closed $calls/evidence.wav",
+        "if holdfast recordings release --reason 'case 6' $calls/evidence.wav; then exit 1; fi
+        holdfast recordings release --reason 'case 7' $calls/evidence.wav",
     );
     wait_until("the end of the released recording", || {
         run(&active, "ls $calls").is_empty()

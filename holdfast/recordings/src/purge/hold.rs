@@ -85,14 +85,17 @@ impl Purge {
     /// Returns the reason that a release of these paths ends. That is `text` if a selected hold has it.
     ///
     /// Any other text, such as "settled", ends the only reason that the selection has. That does not apply to a text
-    /// that has ever been a reason, or a repeated release would end the next case.
+    /// that may ever have been a reason, or a repeated release would end the next case.
     pub fn reason_to_end(&self, volume: &impl Volume, paths: &[Bytes], text: &str) -> Result<String> {
         let mut all = Vec::from_iter(carried::holds_within(volume, paths)?.iter().map(carried::legal_hold));
         for parts in self.recordings.values() {
             all.extend(parts.hold(volume)?);
         }
         let reasons = BTreeSet::from_iter(all.iter().flat_map(hold::reasons));
-        let was_reason = volume.get(&hold::reason_key(text))?.is_some();
+        let mut was_reason = volume.get(&hold::reason_key(text))?.is_some();
+        if let (Some(only), Some(_)) = (reasons.first(), volume.get(&hold::foreign_key())?) {
+            was_reason |= volume.get(&hold::reason_key(only))?.is_none();
+        }
         #[cfg(test)]
         let was_reason = was_reason && !crate::model::Mutation::RepeatEndsTheNextReason.is_on();
         match reasons.first() {
