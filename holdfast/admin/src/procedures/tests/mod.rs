@@ -345,7 +345,7 @@ fn the_model_notices_each_undo_that_is_left_out() {
             }
         }
     }
-    assert_eq!(mutations, 10);
+    assert_eq!(mutations, 11);
 }
 
 #[test]
