@@ -166,6 +166,16 @@ fn the_kamailio_profile_limits_guesses_and_closes_its_ports() {
     // All phones of the lab have one address. Guesses at many names leave only those that have worked from there.
     assert!((0..100).any(|number| is_locked_out(&format!("unknown{number}"))));
     assert!(refusal(carol).contains("SIP/2.0 403"));
+    site.phones.register(bob.clone()).unwrap();
+
+    // The next Kamailio knows those phones only from their registrations.
+    let switchover = lab.node(&site.wait_healthy().unwrap());
+    let switchover = switchover
+        .exec_within(&["holdfast", "switchover"], PATIENCE * 3)
+        .unwrap();
+    assert!(switchover.status.success(), "{switchover:?}");
+    site.wait_healthy().unwrap();
+    assert!((0..110).any(|number| is_locked_out(&format!("unknown{number}"))));
     site.phones.register(bob).unwrap();
 
     let active = lab.node(&site.wait_healthy().unwrap());
