@@ -85,22 +85,26 @@ fn heir(config: &Config, vips: &Vip, vip: &VipAddress) -> Option<IpAddr> {
     let is_alone_in_network = vip.prefix == if vip.address.is_ipv4() { 32 } else { 128 };
     let is_neighbour =
         |address: &IpAddr| same_network(vip.address, vip.prefix, *address) || (is_alone_in_network && *address == own);
-    let is_leased = |address: &IpAddr| {
-        let shown = output(&[
-            "ip",
-            "-oneline",
-            "address",
-            "show",
-            "to",
-            &address.to_string(),
-            "dynamic",
-        ]);
-        shown.is_ok_and(|shown| !shown.trim().is_empty())
+    let shown = |address: &IpAddr, filter: &[&str]| {
+        let address = address.to_string();
+        output(&[&["ip", "-oneline", "address", "show", "to", &address], filter].concat()).unwrap_or_default()
     };
+    let is_leased = |address: &IpAddr| !shown(address, &["dynamic"]).trim().is_empty();
+    let reaches_network = |address: &IpAddr| has_network(&shown(address, &[]), *address, vip.prefix);
     all.into_iter()
         .flat_map(|interface| interface.addresses)
-        .filter(|address| !vips.has_address(*address) && is_neighbour(address))
+        .filter(|address| !vips.has_address(*address) && is_neighbour(address) && reaches_network(address))
         .find(|address| !assigning(*address).is_empty() || is_leased(address))
+}
+
+/// Returns true if the output of `ip address` has the address with this prefix or a shorter one. With a longer one, the
+/// gateway may be out of its reach.
+fn has_network(shown: &str, address: IpAddr, prefix: u8) -> bool {
+    let start = format!("{address}/");
+    let mut prefixes = shown
+        .split_whitespace()
+        .filter_map(|word| word.strip_prefix(&start)?.parse::<u8>().ok());
+    prefixes.any(|own| own <= prefix)
 }
 
 /// Writes the edited file, and returns the path of the old one. That must not be in the same directory, where the
@@ -128,4 +132,14 @@ fn would_cloud_init_add(vips: &Vip) -> bool {
         && edit::netplan_addresses(&written)
             .into_iter()
             .all(|address| vips.has_address(address))
+}
+
+#[test]
+fn an_address_with_a_longer_prefix_is_no_heir() {
+    let address = "192.0.2.11".parse().unwrap();
+    let shown = |prefix| format!("2: eth0    inet {address}/{prefix} scope global eth0");
+    assert_eq!(
+        [16, 24, 32].map(|own| has_network(&shown(own), address, 24)),
+        [true, true, false]
+    );
 }
