@@ -90,7 +90,15 @@ impl Server {
                         shell = text::values(line, "SHELL").last().unwrap_or(shell);
                         let guarded = CronLine::parse(line, owner.as_deref()).and_then(|job| {
                             let name = format!("{}, line {number}", escape::path(&file.path));
-                            plan.judge(self, name, &file.path, job.command, job.guarded(shell))
+                            let is_used = |line: &&str| {
+                                text::assignment(line).is_some_and(|(name, _)| {
+                                    [format!("${name}"), format!("${{{name}}}")]
+                                        .iter()
+                                        .any(|it| job.command.contains(it))
+                                })
+                            };
+                            let code = Vec::from_iter(after.lines().filter(is_used).chain([job.command])).join("\n");
+                            plan.judge(self, name, &file.path, &code, job.guarded(shell))
                         });
                         after += guarded.as_deref().unwrap_or(line);
                     }
@@ -202,11 +210,11 @@ impl Plan {
         guarded: Result<T, Obstacle>,
     ) -> Option<T> {
         let usage = server.usage(code);
-        if usage.is_guarded {
+        if usage.is_guard_lasting || (usage.is_guarded && !usage.uses_data) {
             self.guarded.push(name);
             return None;
         }
-        if !(usage.uses_data || usage.copies_server) || server.is_packaged(file) {
+        if !(usage.uses_data || usage.copies_server || usage.mirrors) || server.is_packaged(file) {
             return None;
         }
         // On several servers, such a job would mix their own files in one copy.
@@ -216,6 +224,8 @@ impl Plan {
                 self.backups.push(name);
                 return None;
             }
+            false if !usage.uses_data => Err("it deletes from a copy, and may read a replicated directory"),
+            false if usage.lacks_file => Err("it reads a file that has no fixed path"),
             false => guarded,
         };
         match &guarded {

@@ -127,3 +127,31 @@ fn after_leaving_the_jobs_run_as_before_and_only_where_the_pbx_is() {
         }
     }
 }
+
+#[test]
+fn no_mirror_is_left_without_a_lasting_guard_or_a_question() {
+    let site = Site::new();
+    let service = |setting| format!("[Service]\n{setting}\nExecStart=/usr/bin/{MIRROR}\n");
+    let (table, unit) = ("etc/cron.d/backup", "etc/systemd/system/copy.service");
+    for (file, text, is_guarded) in [
+        (
+            table,
+            "FROM=/var/spool/pbx\n@daily root rsync --delete $FROM/ nas:\n".into(),
+            true,
+        ),
+        (table, format!("@daily root holdfast if-active && {MIRROR}\n"), true),
+        (table, "@daily root cd ~pbx && rsync --delete . nas:\n".into(), false),
+        (table, format!("@daily root . ~/.mirror; {MIRROR}\n"), false),
+        (unit, service("ExecCondition=/usr/bin/holdfast if-active"), true),
+        (unit, service("StandardOutput=truncate:/mnt/nas/list"), false),
+        (unit, service("SystemCallFilter=~@resources"), false),
+    ] {
+        let path = site.server.root.join(file);
+        let first = fs::read(&path).unwrap();
+        fs::write(&path, &text).unwrap();
+        let plan = site.server.plan();
+        assert_eq!(plan.edits.iter().any(|edit| edit.file == path), is_guarded, "{text}");
+        assert_eq!(plan.unguarded.len(), 2 - usize::from(is_guarded), "{text}");
+        fs::write(&path, first).unwrap();
+    }
+}

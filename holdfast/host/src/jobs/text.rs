@@ -22,6 +22,18 @@ pub(super) fn has_guard(text: &str) -> bool {
     text.lines().any(|line| !is_comment(line) && line.contains(IF_ACTIVE))
 }
 
+/// Returns true if a guard also ends the job when the node stops being active. One with neither `--shell` nor a command
+/// checks only once.
+pub(super) fn has_lasting_guard(text: &str) -> bool {
+    let lines = text.lines().filter(|line| !is_comment(line));
+    let mut rests = lines.flat_map(|line| line.split(IF_ACTIVE).skip(1));
+    rests.any(|rest| !rest.trim_ascii().is_empty() && !is_operator(rest.trim_ascii()))
+}
+
+fn is_operator(rest: &str) -> bool {
+    rest.starts_with([';', '&', '|', ')', '<', '>', '#']) || rest.starts_with("2>")
+}
+
 /// Returns the name and the value of a line such as `NAME = "value"`.
 pub(super) fn assignment(line: &str) -> Option<(&str, &str)> {
     let (name, value) = line.split_once('=')?;
@@ -117,6 +129,17 @@ pub(super) fn guard_service(text: &str) -> Result<String, Obstacle> {
     if values(text, "RootDirectory").chain(values(text, "RootImage")).count() > 0 {
         return Err("it has a root directory of its own");
     }
+    let mut outputs = values(text, "StandardOutput").chain(values(text, "StandardError"));
+    if outputs.any(|output| output.starts_with("truncate:")) {
+        return Err("systemd would empty its output file on a standby too");
+    }
+    if values(text, "SystemCallFilter")
+        .chain(values(text, "RestrictAddressFamilies"))
+        .count()
+        > 0
+    {
+        return Err("its sandbox may keep the guard from running");
+    }
     let mut guarded = String::new();
     let mut is_continued = false;
     for line in text.split_inclusive('\n') {
@@ -164,8 +187,7 @@ fn without_guards(line: &str) -> String {
             .iter()
             .find_map(|directory| before.strip_suffix(directory))
             .unwrap_or(before);
-        let is_operator = command.starts_with([';', '&', '|', ')', '<', '>', '#']) || command.starts_with("2>");
-        if after.starts_with([' ', '\t']) && !command.is_empty() && !is_operator {
+        if after.starts_with([' ', '\t']) && !command.is_empty() && !is_operator(command) {
             rest = command;
         } else {
             plain += "true";

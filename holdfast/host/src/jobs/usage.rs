@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use holdfast_system::mounts;
 
 use super::files::{path_of, read};
-use super::text::{has_guard, is_comment, values};
+use super::text::{has_guard, has_lasting_guard, is_comment, values};
 use crate::databases::MYSQL_DATA;
 
 /// The usual directories of some programs' data, each with the programs that use it without naming it.
@@ -38,8 +38,14 @@ pub(super) struct Usage {
     pub copies_server: bool,
     /// That copy loses the files that the source lacks.
     pub mirrors_server: bool,
+    /// The job makes some copy that loses the files that its source lacks.
+    pub mirrors: bool,
+    /// The job reads a file of shell code that was not found.
+    pub lacks_file: bool,
     /// The job or one of its scripts has `holdfast if-active`.
     pub is_guarded: bool,
+    /// That guard also ends a running job.
+    pub is_guard_lasting: bool,
     /// The scripts and files of variables that the job needs, outside the replicated directories.
     pub needs: BTreeSet<PathBuf>,
 }
@@ -53,6 +59,7 @@ impl Usage {
 
     fn add(&mut self, code: &str, replicated: &[PathBuf], depth: usize) {
         self.is_guarded |= has_guard(code);
+        self.is_guard_lasting |= has_lasting_guard(code);
         let is_replicated = |path: &Path| replicated.iter().any(|directory| path.starts_with(directory));
         let contains_replicated = |path: &Path| replicated.iter().any(|directory| directory.starts_with(path));
         let variables = Vec::from_iter(values(code, "EnvironmentFile").filter_map(absolute));
@@ -66,15 +73,22 @@ impl Usage {
                 || CLIENTS
                     .iter()
                     .any(|(data, programs)| programs.iter().any(runs) && contains_replicated(data.as_ref()));
+            let mirrors = (runs(&"rsync") && words.iter().any(|word| word.starts_with("--del")))
+                || (runs(&"rclone") && words.contains(&"sync"));
+            self.mirrors |= mirrors;
             let mut local = words.iter().copied().filter_map(absolute);
             if COPIERS.iter().any(runs) && local.any(|path| contains_replicated(&path) && !is_replicated(&path)) {
                 self.copies_server = true;
-                self.mirrors_server |=
-                    words.iter().any(|word| word.starts_with("--del")) || (runs(&"rclone") && words.contains(&"sync"));
+                self.mirrors_server |= mirrors;
             }
+            let sourced = Vec::from_iter(sourced(&line));
+            // A system's own files, such as /etc/profile, read optional ones.
+            self.lacks_file |= depth < 2 && sourced.iter().any(|file| !file.starts_with('/') || file.contains('$'));
             for path in paths.iter().filter(|path| depth < DEPTH_MAX && !is_replicated(path)) {
                 let extension = path.extension().unwrap_or_default();
-                let is_code = variables.contains(path) || ["sh", "php", "pl", "py"].iter().any(|it| extension == *it);
+                let is_code = variables.contains(path)
+                    || sourced.iter().any(|file| path == Path::new(file))
+                    || ["sh", "php", "pl", "py"].iter().any(|it| extension == *it);
                 if !self.needs.contains(path)
                     && is_on_own_disk(path)
                     && let Some(text) = read(path).filter(|text| is_code || text.starts_with("#!"))
@@ -96,6 +110,19 @@ fn words(line: &str) -> Vec<&str> {
         .take_while(|word| !word.starts_with('#'))
         .filter(|word| !std::mem::replace(&mut is_excluded, *word == "--exclude"))
         .collect()
+}
+
+/// Returns the files that a line without quotes reads with `.` or `source`.
+fn sourced(line: &str) -> impl Iterator<Item = &str> {
+    line.split([';', '&', '|', '(', '{']).filter_map(|command| {
+        let mut words = command
+            .split_ascii_whitespace()
+            .skip_while(|word| ["then", "else", "do"].contains(word));
+        words
+            .next()
+            .filter(|first| [".", "source"].contains(first))
+            .and(words.next())
+    })
 }
 
 /// Returns the absolute path with which a word begins, up to its first pattern or variable.
@@ -144,7 +171,7 @@ mod tests {
     #[test]
     fn scripts_are_followed_also_if_they_run_each_other() {
         let top = tempfile::tempdir().unwrap();
-        let [outer, inner, log] = ["outer", "inner.sh", "log"].map(|name| top.path().join(name));
+        let [outer, inner, log] = ["outer", "inner", "log"].map(|name| top.path().join(name));
         std::fs::write(&outer, format!("#!/bin/sh\n. {}\n", inner.display())).unwrap();
         std::fs::write(&inner, format!("FROM=\"/var/spool/pbx\"\n{}\n", outer.display())).unwrap();
         std::fs::write(&log, "holdfast if-active\n").unwrap();
