@@ -210,6 +210,7 @@ fn corrupt_metadata_outlasts_a_restart_and_is_repaired_once_both_peers_are_healt
     corrupt_metadata(standby);
     let scrub = standby.exec_within(&["holdfast", "scrub"], PATIENCE).unwrap();
     assert!(!scrub.status.success(), "{scrub:?}");
+    wait_problem(standby, "scrub-failed", &["!", "reading the store failed"]);
     wait_problem(standby, "disk-error", &["metadata database is corrupt", third.name()]);
     standby.kill().unwrap();
     standby.start().unwrap();
