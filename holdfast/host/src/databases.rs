@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use holdfast_config::Config;
 use holdfast_system::processes::Process;
 
-use crate::migration::list;
+use crate::local_directories::list;
 use crate::services::{self, properties};
 use crate::{escape, files, output};
 

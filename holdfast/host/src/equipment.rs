@@ -14,6 +14,7 @@ use holdfast_proto::software::Tree;
 
 use crate::files::entries;
 use crate::firewall::{self, Firewall};
+use crate::jobs::FUSIONPBX_JOBS;
 use crate::old_data::aside;
 use crate::{compared, escape, output, run, words};
 
@@ -24,11 +25,6 @@ const PORTSIP: &str = "/opt/portsip";
 /// Each installation of FreePBX has its own password for the database in this file.
 pub const FREEPBX_SETTINGS: &str = "/etc/freepbx.conf";
 const FREEPBX_OLD_SETTINGS: &str = "/etc/amportal.conf";
-/// FusionPBX's installer writes its password for the database into these nightly jobs.
-pub const FUSIONPBX_JOBS: [&str; 2] = [
-    "/etc/cron.daily/fusionpbx-backup",
-    "/etc/cron.daily/fusionpbx-maintenance",
-];
 /// The files with a PBX's database password. A server needs its own versions while it has its own database, and again
 /// after `holdfast leave`.
 pub(crate) const PASSWORD_FILES: [&str; 4] = [

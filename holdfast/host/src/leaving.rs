@@ -15,6 +15,7 @@ use holdfast_system::systemctl;
 use rustix::fs::RenameFlags;
 
 use crate::equipment::PASSWORD_FILES;
+pub use crate::jobs::Left;
 use crate::migration::{aside, binds, is_occupied, links};
 use crate::preflight::network::{find_vip_interface, interfaces};
 use crate::{escape, firewall, is_in_servers_network, local_directories, services};
@@ -27,12 +28,6 @@ const OWN_SERVICES: [&str; 3] = ["holdfast-backup.service", "vip-agent.service",
 const ADDRESS_SCRIPT: &str = "/usr/local/sbin/pbx-address";
 /// The mount point from before a migration. The migration leaves it behind as an immutable directory.
 const FIRST_MOUNT: &str = "/srv/holdfast";
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Left {
-    WithPbx,
-    AsStandby,
-}
 
 /// Returns how this server has left its cluster, if it has.
 pub fn state(config_file: &Path) -> Option<Left> {

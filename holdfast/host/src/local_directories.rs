@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use holdfast_beneath::RootedPath;
+use holdfast_config::Unit;
 use holdfast_config::preflight::files::is_linked;
 use holdfast_fuse_mount::{Occupant, occupant};
 use holdfast_proto::control::SharedFile;
@@ -22,6 +23,16 @@ use crate::{ANSWER_WITHIN, escape, files, words};
 
 /// Asterisk's commercial modules keep their licences in a directory of this name.
 const LICENCES: &str = "licenses";
+
+/// Returns the links of all units, in the order in which a migration creates them.
+pub fn links(units: &[Unit]) -> BTreeSet<PathBuf> {
+    units.iter().flat_map(|unit| unit.links.clone()).collect()
+}
+
+/// Returns the binds of all units, in the order in which a migration prepares them.
+pub fn binds(units: &[Unit]) -> BTreeSet<PathBuf> {
+    units.iter().flat_map(|unit| unit.binds.clone()).collect()
+}
 
 /// Returns true if the local directory starts as a copy of the original, because packages keep their files there and their
 /// scripts expect to find them. No package has files in /usr/local, where a PBX may keep all its recordings.

@@ -20,21 +20,11 @@ use holdfast_proto::software::ImageRequest;
 
 use super::{files, likeness, local_directories, mounts, profiles, services};
 use crate::escape;
-pub use crate::local_directories::list;
+pub use crate::local_directories::{binds, links, list};
 pub use crate::old_data::{aside, is_occupied};
 use crate::old_data::{is_vacated, move_aside, set_aside};
 use crate::preflight::network::{find_vip_interface, interfaces};
 pub use crate::services::with_triggers;
-
-/// Returns the links of all units, in the order in which a migration creates them.
-pub fn links(units: &[Unit]) -> BTreeSet<PathBuf> {
-    units.iter().flat_map(|unit| unit.links.clone()).collect()
-}
-
-/// Returns the binds of all units, in the order in which a migration prepares them.
-pub fn binds(units: &[Unit]) -> BTreeSet<PathBuf> {
-    units.iter().flat_map(|unit| unit.binds.clone()).collect()
-}
 
 /// Returns the units that this node will run.
 fn own_units<'a>(running: &Config, future: &'a Config) -> &'a [Unit] {

@@ -16,7 +16,7 @@ use prost::Message as _;
 
 use crate::catalog::{self, put};
 use crate::store::Mode;
-use crate::{Error, Result, Store, Volume, owner};
+use crate::{Error, Result, Store, Volume};
 
 /// The name of the marker object. Its content is `MARKER_START` and the id.
 pub(crate) const MARKER: &str = ".holdfast/archive-id";
@@ -40,6 +40,11 @@ fn decode(value: Bytes) -> Result<KnownArchive> {
 
 fn address_key(address: &KnownArchive) -> Bytes {
     format!("{ADDRESSES}{}\0{}", address.url, address.endpoint).into()
+}
+
+/// Returns the key of the record that says whether this cluster owns the archive; see `owner`.
+pub(crate) fn owner_key(archive_id: &str) -> Bytes {
+    format!("mrec/owner/{archive_id}").into()
 }
 
 /// Returns the archive that was used last.
@@ -138,8 +143,11 @@ impl Archive {
         let known = &archive.known;
         if last.as_ref() != Some(known) {
             let mut changes = vec![put(CURRENT, known), put(address_key(known), known)];
-            if all_known(volume)?.iter().all(|other| other.id != known.id) {
-                changes.extend(owner::first_visit(volume, &known.id)?);
+            // A cluster is a guest of an archive that it sees for the first time. One that knows an archive and has no
+            // such record has used it with a release that knew no owners.
+            let is_new = all_known(volume)?.iter().all(|other| other.id != known.id);
+            if is_new && volume.get(&owner_key(&known.id))?.is_none() {
+                changes.push((owner_key(&known.id), Some(Bytes::new())));
             }
             volume.commit(None, changes)?;
             volume.sync()?;

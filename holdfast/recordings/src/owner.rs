@@ -11,16 +11,16 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_logging::escape::printable;
 use serde::{Deserialize, Serialize};
 
-use crate::archive::{Archive, holds};
+use crate::archive::{Archive, holds, owner_key};
 use crate::catalog::{self, Listed, put};
 use crate::index::INDEX;
 use crate::store::Mode;
-use crate::{Change, Error, IN_FLIGHT, RecordingId, Result, Volume, hold, policy};
+use crate::{Error, IN_FLIGHT, RecordingId, Result, Volume, hold, policy};
 
 /// The name of the object that names the owner.
 pub(crate) const OWNER: &str = ".holdfast/owner";
 
-/// The content of the object, and of a cluster's record. The default is the record of a guest.
+/// The content of the object, and of a cluster's record. An empty record, which is a guest's, gives the default.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Owner {
     /// A random value, which is new after each takeover.
@@ -79,24 +79,15 @@ impl Owner {
     }
 }
 
-fn key(archive_id: &str) -> Bytes {
-    format!("mrec/owner/{archive_id}").into()
-}
-
-/// Returns the change that makes the cluster a guest of an archive that it sees for the first time. A cluster that knows
-/// an archive and has no such record has used it with a release that knew no owners.
-pub(crate) fn first_visit(volume: &impl Volume, archive_id: &str) -> Result<Option<Change>> {
-    let is_first = volume.get(&key(archive_id))?.is_none();
-    Ok(is_first.then(|| (key(archive_id), Some(Owner::default().encode()))))
-}
-
 impl Archive {
     fn own_record(&self, volume: &impl Volume) -> Result<Option<Owner>> {
-        Ok(volume.get(&key(&self.known.id))?.map(|value| Owner::decode(&value)))
+        Ok(volume
+            .get(&owner_key(&self.known.id))?
+            .map(|value| Owner::decode(&value)))
     }
 
     fn store_record(&self, volume: &impl Volume, own: &Owner) -> Result<()> {
-        volume.commit(None, vec![(key(&self.known.id), Some(own.encode()))])
+        volume.commit(None, vec![(owner_key(&self.known.id), Some(own.encode()))])
     }
 
     async fn read_owner(&self) -> Result<Option<Owner>> {

@@ -22,10 +22,21 @@ pub(crate) use self::copies::install;
 use self::files::{CRONTAB, File, Source};
 use self::text::{CronLine, Obstacle};
 use self::usage::Usage;
-use crate::equipment::FUSIONPBX_JOBS;
-use crate::leaving::Left;
-use crate::migration::{binds, links};
+use crate::local_directories::{binds, links};
 use crate::{escape, run, services};
+
+/// FusionPBX's installer writes its password for the database into these nightly jobs.
+pub(crate) const FUSIONPBX_JOBS: [&str; 2] = [
+    "/etc/cron.daily/fusionpbx-backup",
+    "/etc/cron.daily/fusionpbx-maintenance",
+];
+
+/// How a server has left its cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Left {
+    WithPbx,
+    AsStandby,
+}
 
 /// What the jobs of one server are judged by.
 struct Server {
