@@ -35,10 +35,11 @@ impl Server {
         for source in self.sources() {
             let mut take = |code: &str, own: Vec<PathBuf>| {
                 let usage = self.usage(code);
-                if usage.is_guarded {
+                let is_copied = usage.is_guarded && usage.obstacle.is_none();
+                if is_copied {
                     found.files.extend(usage.needs.into_iter().chain(own));
                 }
-                usage.is_guarded
+                is_copied
             };
             match source {
                 Source::Table(file, owner) => {

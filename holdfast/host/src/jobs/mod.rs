@@ -220,8 +220,9 @@ impl Plan {
         code: &str,
         guarded: Result<T, Obstacle>,
     ) -> Option<T> {
-        let usage = server.usage(code);
-        if usage.is_guard_lasting || (usage.is_guarded && !usage.uses_data) {
+        let mut usage = server.usage(code);
+        usage.uses_data |= usage.is_guarded;
+        if usage.is_guard_lasting && usage.obstacle.is_none() {
             self.guarded.push(name);
             return None;
         }
@@ -236,8 +237,7 @@ impl Plan {
                 return None;
             }
             false if !usage.uses_data => Err("it deletes from a copy, and may read a replicated directory"),
-            false if usage.lacks_file => Err("it reads a file that has no fixed path"),
-            false => guarded,
+            false => usage.obstacle.map_or(guarded, Err),
         };
         match &guarded {
             Ok(_) => self.guarded.push(name),

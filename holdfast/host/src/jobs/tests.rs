@@ -142,6 +142,17 @@ fn no_mirror_is_left_without_a_lasting_guard_or_a_question() {
         (table, format!("@daily root holdfast if-active && {MIRROR}\n"), true),
         (table, "@daily root cd ~pbx && rsync --delete . nas:\n".into(), false),
         (table, format!("@daily root . ~/.mirror; {MIRROR}\n"), false),
+        (
+            table,
+            "@daily root holdfast if-active tar c /srv >/mnt/nas/all\n".into(),
+            true,
+        ),
+        (
+            table,
+            "@daily root rsync --delete /mnt/nas/ /var/spool/pbx/ >/tmp/log\n".into(),
+            false,
+        ),
+        (table, format!("@daily root sudo -b {MIRROR}\n"), false),
         (unit, service("ExecCondition=/usr/bin/holdfast if-active"), true),
         (unit, service("StandardOutput=truncate:/mnt/nas/list"), false),
         (unit, service("SystemCallFilter=~@resources"), false),

@@ -22,12 +22,14 @@ pub(super) fn has_guard(text: &str) -> bool {
     text.lines().any(|line| !is_comment(line) && line.contains(IF_ACTIVE))
 }
 
-/// Returns true if a guard also ends the job when the node stops being active. One with neither `--shell` nor a command
-/// checks only once.
+/// Returns true if a guard covers the whole job, and ends it when the node stops being active. One without a command
+/// checks only once, and a shell carries out the rest of a line, such as `>file`, on a standby too.
 pub(super) fn has_lasting_guard(text: &str) -> bool {
-    let lines = text.lines().filter(|line| !is_comment(line));
-    let mut rests = lines.flat_map(|line| line.split(IF_ACTIVE).skip(1));
-    rests.any(|rest| !rest.trim_ascii().is_empty() && !is_operator(rest.trim_ascii()))
+    text.lines().filter(|line| !is_comment(line)).any(|line| {
+        let is_whole = line.trim_ascii_start().starts_with("Exec") || !line.contains([';', '&', '|', '>']);
+        let mut rests = line.split(IF_ACTIVE).skip(1).map(str::trim_ascii);
+        rests.any(|rest| rest.starts_with("--shell") || (is_whole && !rest.is_empty() && !is_operator(rest)))
+    })
 }
 
 fn is_operator(rest: &str) -> bool {

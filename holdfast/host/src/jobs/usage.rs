@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use holdfast_system::mounts;
 
 use super::files::{path_of, read};
-use super::text::{has_guard, has_lasting_guard, is_comment, values};
+use super::text::{Obstacle, has_guard, has_lasting_guard, is_comment, values};
 use crate::databases::MYSQL_DATA;
 
 /// The usual directories of some programs' data, each with the programs that use it without naming it.
@@ -40,8 +40,8 @@ pub(super) struct Usage {
     pub mirrors_server: bool,
     /// The job makes some copy that loses the files that its source lacks.
     pub mirrors: bool,
-    /// The job reads a file of shell code that was not found.
-    pub lacks_file: bool,
+    /// Why the job is not safe on the other servers, even with a guard.
+    pub obstacle: Option<Obstacle>,
     /// The job or one of its scripts has `holdfast if-active`.
     pub is_guarded: bool,
     /// That guard also ends a running job.
@@ -83,7 +83,18 @@ impl Usage {
             }
             let sourced = Vec::from_iter(sourced(&line));
             // A system's own files, such as /etc/profile, read optional ones.
-            self.lacks_file |= depth < 2 && sourced.iter().any(|file| !file.starts_with('/') || file.contains('$'));
+            if depth < 2 && sourced.iter().any(|file| !file.starts_with('/') || file.contains('$')) {
+                self.obstacle = Some("it reads a file that has no fixed path");
+            }
+            if mirrors && pulls(&line, is_replicated) {
+                self.obstacle = Some("it would empty a replicated directory on a server that lacks its source");
+            }
+            let has = |word: &&str| words.contains(word);
+            if (runs(&"systemd-run") && !has(&"--scope"))
+                || (["runuser", "su", "sudo"].iter().any(runs) && ["-b", "nohup", "setsid"].iter().any(has))
+            {
+                self.obstacle = Some("it starts a process that a guard cannot end");
+            }
             for path in paths.iter().filter(|path| depth < DEPTH_MAX && !is_replicated(path)) {
                 let extension = path.extension().unwrap_or_default();
                 let is_code = variables.contains(path)
@@ -110,6 +121,19 @@ fn words(line: &str) -> Vec<&str> {
         .take_while(|word| !word.starts_with('#'))
         .filter(|word| !std::mem::replace(&mut is_excluded, *word == "--exclude"))
         .collect()
+}
+
+/// Returns true if a copy in this line without quotes goes into a replicated directory, or from a local one to a variable.
+fn pulls(line: &str, is_replicated: impl Fn(&Path) -> bool) -> bool {
+    let is_ours = |word: &&str| absolute(word).is_some_and(|path| is_replicated(&path));
+    line.split([';', '&', '|', '>']).any(|command| {
+        let arguments = words(command)
+            .into_iter()
+            .skip_while(|word| !word.ends_with("rsync") && !word.ends_with("rclone"));
+        let paths = Vec::from_iter(arguments.skip(1).filter(|word| word.contains(['/', '$', ':'])));
+        let [.., from, to] = &paths[..] else { return false };
+        is_ours(to) || (to.starts_with('$') && from.starts_with('/') && !paths.iter().any(is_ours))
+    })
 }
 
 /// Returns the files that a line without quotes reads with `.` or `source`.
