@@ -130,7 +130,8 @@ impl Data {
              1. On each node, this one first: systemctl disable --now vip-agent holdfast\n  \
              2. On this node: holdfast procedure abort --force; {restore}; \
              rm -f {drop_ins}; systemctl daemon-reload\n  \
-             3. Give this server the PBX's address again, then enable and start the PBX.\n\
+             3. Give this server the PBX's address again, then enable and start the PBX.\n  \
+             4. Remove `holdfast if-active` from this server's cron jobs and timers, or they do not run.\n\
              See \"Rollback\" in docs/migrate.md."
         )
     }
