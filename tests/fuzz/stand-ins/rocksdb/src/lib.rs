@@ -9,7 +9,25 @@ pub struct Error;
 
 impl fmt::Display for Error {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("there is no RocksDB in a build for fuzzing")
+        out.write_str(self.as_ref())
+    }
+}
+
+impl AsRef<str> for Error {
+    fn as_ref(&self) -> &str {
+        "there is no RocksDB in a build for fuzzing"
+    }
+}
+
+#[derive(PartialEq)]
+pub enum ErrorKind {
+    Corruption,
+    NotSupported,
+}
+
+impl Error {
+    pub fn kind(&self) -> ErrorKind {
+        ErrorKind::NotSupported
     }
 }
 
@@ -101,6 +119,10 @@ impl DB {
 
     pub fn open_for_read_only(_options: &Options, _folder: impl AsRef<Path>, _is_strict: bool) -> Result<Self, Error> {
         Err(Error)
+    }
+
+    pub fn path(&self) -> &Path {
+        Path::new("")
     }
 
     pub fn get_pinned(&self, _key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
