@@ -3,18 +3,18 @@
 //! The configuration keeps only the strings that are known to be harmless. In all other text, the values that were
 //! removed from the configuration are replaced, and so is everything that has the form of a secret.
 
+mod patterns;
+
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::LazyLock;
 
-use regex_lite::Regex;
 use toml::Value;
 
+pub use self::patterns::scrub_patterns;
+use self::patterns::{MARK, NAMES_SECRET};
 use crate::Review;
 use crate::atomic_file::with_suffix;
 use crate::text;
-
-const MARK: &str = "[redacted]";
 
 /// Keys whose strings are names, addresses or paths.
 const HARMLESS: [&str; 41] = [
@@ -73,43 +73,6 @@ const COMMANDS: [&str; 10] = [
     "unit.calls_command",
     "alerts.command",
 ];
-/// A pattern for the names of keys, options and variables that usually hold a secret.
-const SECRET_NAME: &str = r"(?i:pass|pwd|secret|token|api[_-]?key|access[_-]?key|private[_-]?key|credential|auth)";
-
-/// The patterns for text that has the form of a secret, each with its replacement. A pattern's first group is the text
-/// before the secret, which is kept.
-static PATTERNS: LazyLock<Vec<(Regex, String)>> = LazyLock::new(|| {
-    let value = r#"(?:\\?"[^"\n]*"|'[^'\n]*'|[^\s"',;&]+)"#;
-    let patterns = [
-        r"(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|$)".to_owned(),
-        r"()holdfast-join-\d+\.[\w-]+".to_owned(),
-        // The user and password in a URL.
-        r"(://)[^\s/]+@".to_owned(),
-        // The query of a URL.
-        r#"(://[^\s?"']+\?)[^\s"']+"#.to_owned(),
-        // The credentials in an HTTP Authorization header.
-        r"((?i:bearer|basic) +)[\w.~+/=-]{6,}".to_owned(),
-        // A line of a configuration file that assigns to a secret's name. The value may have any characters.
-        format!(r"(?m)(^[-+ \t]*[\w.-]*{SECRET_NAME}[\w.-]*[ \t]*=>?[ \t]*).+"),
-        // The same without `=`, as in Redis's `requirepass`.
-        r"(?m)(^[-+ \t]*\w*(?i:pass|password|secret)[ \t]+)\S+$".to_owned(),
-        // A secret's name, followed by `=`, `=>` or `:` and the value. The name may be a quoted key or index.
-        format!(r#"({SECRET_NAME}[\w.-]*\\?["']?\]?[ \t]*(?:=>|[=:])[ \t]*){value}"#),
-        // A parameter in FreeSWITCH's XML.
-        format!(r#"({SECRET_NAME}[\w.-]*["'][ \t]+value=){value}"#),
-        // A command-line option with a secret's name, followed by the value.
-        format!(r"(--[\w-]*{SECRET_NAME}[\w-]* +){value}"),
-        // An environment variable.
-        format!(r"(\b[A-Z][A-Z0-9_]{{2,}}=){value}"),
-    ];
-    let compile = |pattern: &str| Regex::new(pattern).expect("the patterns are valid");
-    let replacement = |pattern: &str| format!("${{1}}{MARK}{}", if pattern.ends_with('@') { "@" } else { "" });
-    patterns
-        .iter()
-        .map(|pattern| (compile(pattern), replacement(pattern)))
-        .collect()
-});
-static NAMES_SECRET: LazyLock<Regex> = LazyLock::new(|| Regex::new(SECRET_NAME).expect("the pattern is valid"));
 
 #[derive(Default)]
 pub struct Redactor {
@@ -328,13 +291,6 @@ impl Redactor {
     }
 }
 
-/// Returns the text without anything that has the form of a secret.
-pub fn scrub_patterns(text: &str) -> String {
-    PATTERNS.iter().fold(text.to_owned(), |text, (pattern, replacement)| {
-        pattern.replace_all(&text, replacement).into_owned()
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -392,27 +348,5 @@ mod tests {
             Redactor::for_operators(&file).text("freeswitch is active: FreeSWITCH got envvalue, Example4711, changeme"),
             "freeswitch is active: FreeSWITCH got [redacted], [redacted], [redacted]"
         );
-    }
-
-    #[test]
-    fn what_has_the_form_of_a_secret_is_removed_without_being_known() {
-        for line in [
-            "postgres://pbx:hunter2@db/pbx",
-            "GET https://a.test/x?sig=hunter2 failed",
-            "Authorization: Bearer hunter2",
-            r#"{"db_password": "a hunter2"}"#,
-            "pbx --api-key hunter2",
-            "LICENSE=hunter2",
-            "+secret => hunter2",
-            "-password\t= a&b hunter2",
-            "+requirepass hunter2",
-            "$amp_conf['AMPDBPASS'] = 'hunter2';",
-            r#"<param name="password" value="hunter2"/>"#,
-            "holdfast join holdfast-join-1.hunter2",
-            "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----",
-        ] {
-            let redacted = Redactor::default().text(line);
-            assert!(!redacted.contains("hunter2") && redacted.contains(MARK), "{redacted}");
-        }
     }
 }
