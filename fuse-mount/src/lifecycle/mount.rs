@@ -144,14 +144,14 @@ impl Mounted {
         Ok(mounted)
     }
 
-    /// Mounts the file system of a node that is not active. It is read-only and has one file, which holds the text that
+    /// Mounts the file system of a node that is not active. It refuses changes and has one file, which holds the text that
     /// `notice` returns. It reports the size and the free space of the volume that `store` is on.
     pub fn standby(
         path: &Path,
         store: &Path,
         notice: Arc<dyn Fn() -> String + Send + Sync>,
     ) -> Result<Self, MountError> {
-        let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+        let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
         Ok(begin(path, Standby::new(notice, store.to_owned()), flags, STANDBY_THREADS)?.0)
     }
 
@@ -296,8 +296,8 @@ fn mount_device(device: &OwnedFd, path: &Path, flags: MountFlags) -> Result<(), 
         let data = CString::new(data).expect("no NUL in numbers and words");
         Ok(mount(SOURCE, path, kind, flags, data.as_c_str())?)
     };
-    // A read-only mount has nothing to sync, so it needs no loop device.
-    if !flags.contains(MountFlags::RDONLY) && linux::running() >= PASSES_SYNC {
+    // A snapshot and a standby, whose mount is the one with `noexec`, have nothing to sync.
+    if !flags.intersects(MountFlags::RDONLY | MountFlags::NOEXEC) && linux::running() >= PASSES_SYNC {
         let on_device = || mount_as(ON_DEVICE, &format!("{data},blksize={BLOCK}"));
         match EmptyDevice::new().and_then(|empty| empty.named(SOURCE, on_device)) {
             Ok(()) => return Ok(()),

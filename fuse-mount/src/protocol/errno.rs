@@ -9,6 +9,8 @@ use holdfast_storage::plan::op::Refusal;
 
 /// A standby's mount returns this for every name except that of its notice file.
 pub(crate) const NOT_ACTIVE_HERE: Errno = Errno::EAGAIN;
+/// A standby's mount returns this for a change to its root or its notice file.
+pub(crate) const READ_ONLY: Errno = Errno::EROFS;
 pub(crate) const NO_SUCH_NAME: Errno = Errno::ENOENT;
 /// The kernel stops asking and does the operation its own way, or refuses it.
 pub(crate) const LEFT_TO_KERNEL: Errno = Errno::ENOSYS;

@@ -51,6 +51,15 @@ fn a_standby_says_where_the_data_are_and_nothing_else() {
         rustix::fs::statvfs(store.parent().unwrap()).unwrap().f_blocks
     );
 
+    assert!(
+        !space.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY),
+        "monitoring sees a broken disk"
+    );
+
+    let mode = fs::metadata(&standby.point).unwrap().permissions();
+    assert_eq!(errno(fs::set_permissions(&standby.point, mode)), libc::EROFS);
+    assert_eq!(errno(fs::write(standby.point.join("new"), "x")), libc::EAGAIN);
+    assert_eq!(errno(fs::rename(&file, standby.point.join("new"))), libc::EAGAIN);
     assert_eq!(errno(fs::metadata(standby.point.join("postgresql"))), libc::EAGAIN);
     assert_eq!(errno(fs::write(&file, "x")), libc::EROFS);
     assert_eq!(errno(fs::remove_file(&file)), libc::EROFS);

@@ -11,12 +11,13 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_config::binds::{Mounts, read_list};
+use holdfast_config::defaults;
 use holdfast_daemon::host::leaving::{self, Left};
 use holdfast_daemon::report::internal::Key;
 use holdfast_daemon::report::{Kind, procedures};
 use holdfast_proto::control::{NodeStatus, NodeStatusRequest, Role};
 use holdfast_system::{jobs, mounts};
-use rustix::fs::{StatVfsMountFlags, statvfs};
+use rustix::fs::statvfs;
 use rustix::process::{Pid, getppid};
 
 use crate::escape;
@@ -25,6 +26,8 @@ use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
 /// The exit code for a failure of `if-active` itself. With this code, systemd's `ExecCondition=` fails a unit instead
 /// of skipping it.
 pub(crate) const FAILED: u8 = 255;
+/// This link exists while holdfast.service is enabled. Every user can see it, also from a sandbox.
+const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants/holdfast.service";
 
 /// Run a command only on the active node, for the site's own scheduled jobs
 ///
@@ -33,12 +36,12 @@ pub(crate) const FAILED: u8 = 255;
 /// directories. A command of `holdfast` itself is not killed.
 ///
 /// Exit code: that of COMMAND, or 0 if it was not run. Without COMMAND: 0 on the active node, 1 elsewhere. 255 means
-/// that the role is unknown or that COMMAND could not be started.
+/// that COMMAND could not be started, or that the role is unknown, as it is once holdfast.service is stopped and disabled.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
   holdfast if-active -- /usr/local/bin/export-call-records
-  holdfast if-active --shell || exit 0; mysqldump pbx | gzip >/mnt/nas/pbx.sql.gz")]
+  holdfast if-active --shell || exit $(($? - 1)); mysqldump pbx | gzip >/mnt/nas/pbx.sql.gz")]
 pub struct IfActive {
     /// The program and its arguments
     #[arg(value_name = "COMMAND", trailing_var_arg = true)]
@@ -51,10 +54,10 @@ pub struct IfActive {
 }
 
 /// Where this server has the PBX's current data.
-#[derive(PartialEq)]
+#[derive(Debug, PartialEq)]
 enum Data {
     Elsewhere,
-    /// The server has kept the PBX after `holdfast leave`.
+    /// The server has kept the PBX after `holdfast leave`, or after a rollback by hand.
     Local,
     Mounted(PathBuf),
 }
@@ -91,14 +94,18 @@ impl IfActive {
 
     fn find_data(&self) -> Result<Data> {
         let socket = self.target.resolve()?;
-        let refusal = UnixStream::connect(&socket).err().map(|error| error.kind());
-        if let Some(ErrorKind::NotFound | ErrorKind::ConnectionRefused | ErrorKind::PermissionDenied) = refusal {
-            let default = Path::new(holdfast_config::defaults::CONFIG_FILE);
-            return match leaving::state(self.target.config.as_deref().unwrap_or(default)) {
-                Some(Left::WithPbx) if !leaving::is_unfinished() => Ok(Data::Local),
-                None if refusal == Some(ErrorKind::PermissionDenied) => find_in_mount_table(&socket),
-                _ => Ok(Data::Elsewhere),
-            };
+        if let Err(error) = UnixStream::connect(&socket) {
+            // A service's sandbox may forbid Unix sockets.
+            let is_barred =
+                error.kind() == ErrorKind::PermissionDenied || error.raw_os_error() == Some(libc::EAFNOSUPPORT);
+            if is_barred || matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) {
+                let config = self.target.config.as_deref().unwrap_or(defaults::CONFIG_FILE.as_ref());
+                let left = leaving::state(config);
+                if left.is_none() && is_barred && mounts::own()?.iter().any(|mount| mount.is_holdfast()) {
+                    return find_in_mount_table(&socket);
+                }
+                return find_without_daemon(left.filter(|_| !leaving::is_unfinished()), is_disabled(&socket));
+            }
         }
         let status = block_on(async {
             let daemon = Daemon::connect(socket.clone()).await?;
@@ -122,6 +129,27 @@ impl IfActive {
             return find_in_mount_table(&socket);
         }
         Ok(Data::Mounted(status.mount_path.into()))
+    }
+}
+
+/// Returns true if the socket is that of the server's own service, which has been set up and will not start again.
+fn is_disabled(socket: &Path) -> bool {
+    socket == Path::new(defaults::SOCKET)
+        && Path::new("/run/systemd/system").exists()
+        && Path::new(defaults::CONFIG_FILE).exists()
+        && !Path::new(ENABLED).is_symlink()
+        && !leaving::is_unfinished()
+}
+
+/// A rollback by hand disables Holdfast on every server, and only the operator knows which of them has the current data.
+fn find_without_daemon(left: Option<Left>, is_disabled: bool) -> Result<Data> {
+    match left {
+        Some(Left::WithPbx) => Ok(Data::Local),
+        None if is_disabled => bail!(
+            "the job was not run, because Holdfast is disabled on this server. If the PBX runs here without Holdfast, run \
+             `echo pbx >/etc/holdfast/left`. If it runs elsewhere, run `echo standby >/etc/holdfast/left`"
+        ),
+        Some(Left::AsStandby) | None => Ok(Data::Elsewhere),
     }
 }
 
@@ -151,11 +179,11 @@ fn find_in_mount_table(socket: &Path) -> Result<Data> {
     Ok(Data::Elsewhere)
 }
 
-/// Returns true if Holdfast's mount at this path answers, and is not that of a standby. Being read-only does not tell,
-/// because a service's sandbox may cause that too.
+/// Returns true if Holdfast's mount at this path answers, and is not that of a standby, where looking up a name fails with
+/// `EAGAIN`. The mount's flags do not tell, because a service's sandbox may change them.
 fn is_active_mount(mount: &Path) -> bool {
-    let of_standby = StatVfsMountFlags::RDONLY | StatVfsMountFlags::NOEXEC;
-    statvfs(mount).is_ok_and(|found| !found.f_flag.contains(of_standby))
+    let looked_up = mount.join(".if-active").symlink_metadata();
+    statvfs(mount).is_ok() && !looked_up.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
 fn is_holdfast(program: &OsString) -> bool {
@@ -173,4 +201,20 @@ fn calling_shell() -> Result<Pid> {
     getppid()
         .filter(is_shell)
         .context("--shell: the caller is not a shell of this user. Name the job as COMMAND instead")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_fails_after_a_rollback_until_the_operator_says_where_the_pbx_is() {
+        assert!(find_without_daemon(None, true).is_err());
+        assert_eq!(find_without_daemon(Some(Left::WithPbx), true).unwrap(), Data::Local);
+        assert_eq!(
+            find_without_daemon(Some(Left::AsStandby), true).unwrap(),
+            Data::Elsewhere
+        );
+        assert_eq!(find_without_daemon(None, false).unwrap(), Data::Elsewhere);
+    }
 }

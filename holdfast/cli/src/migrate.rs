@@ -70,7 +70,7 @@ pub struct Migrate {
     /// Only check whether the migration can begin, and show its steps
     #[arg(long)]
     dry_run: bool,
-    /// Continue without the files that cannot be imported, and leave the jobs that cannot be guarded as they are
+    /// Continue without the files that cannot be imported, and accept the warnings about your own jobs
     #[arg(long)]
     accept: bool,
     /// Do not ask before the PBX is stopped, or before another Compose project that uses the data is taken in

@@ -131,7 +131,7 @@ impl Data {
              2. On this node: holdfast procedure abort --force; {restore}; \
              rm -f {drop_ins}; systemctl daemon-reload\n  \
              3. Give this server the PBX's address again, then enable and start the PBX.\n  \
-             4. Remove `holdfast if-active` from this server's cron jobs and timers, or they do not run.\n\
+             4. Let this server's guarded jobs run again: echo pbx >/etc/holdfast/left\n\
              See \"Rollback\" in docs/migrate.md."
         )
     }

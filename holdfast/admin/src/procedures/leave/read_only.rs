@@ -44,11 +44,9 @@ pub(super) fn is_read_only(mount: &Path) -> bool {
 }
 
 /// Makes the mount writable again. Nothing is needed if it has been unmounted, because the next active mount is
-/// writable. A standby's mount, which holds only the file `NOT-ACTIVE-HERE`, stays read-only.
+/// writable.
 pub(super) fn end(mount: &Path) -> Result<()> {
-    let is_standby =
-        || mount.join("NOT-ACTIVE-HERE").exists() && mount.read_dir().is_ok_and(|entries| entries.count() == 1);
-    if is_read_only(mount) && !is_standby() {
+    if is_read_only(mount) {
         remount(mount, MountFlags::empty()).context("making the mount writable again")?;
     }
     Ok(())
