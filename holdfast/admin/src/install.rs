@@ -147,7 +147,10 @@ pub fn equip(config: &Config, is_new: bool) -> Vec<String> {
 /// Enables and starts the services. With `by_hand`, or if systemd would not use this configuration, it tells the
 /// operator what to run instead.
 pub fn start(config: &Config, with_backups: bool, by_hand: bool, say: Show<'_>) -> Result<()> {
-    for line in survey::prepare_or_warn(config) {
+    let starts =
+        !by_hand && config.file == Path::new(defaults::CONFIG_FILE) && Path::new("/run/systemd/system").exists();
+    // The agent is about to take the VIP over, so a reload of the network costs nothing more.
+    for line in survey::prepare_or_warn(config, starts) {
         say(&escape::printable(&line))?;
     }
     let mut words = vec!["systemctl", "enable", "--now", "holdfast", "vip-agent"];
@@ -158,7 +161,7 @@ pub fn start(config: &Config, with_backups: bool, by_hand: bool, say: Show<'_>) 
         }
     }
     let line = words.join(" ");
-    if by_hand || config.file != Path::new(defaults::CONFIG_FILE) || !Path::new("/run/systemd/system").exists() {
+    if !starts {
         return Ok(say(&format!(
             "Next, run `{line}`, or start `holdfast serve --config {}` in another way.",
             escape::path(&config.file)

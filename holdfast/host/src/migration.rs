@@ -205,8 +205,10 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
         services::disable([services::ADDRESS])?;
     }
     if let Some(vips) = &future.vip {
+        // Either the PBX is stopped, or this node is drained and restarts next.
+        let may_interrupt = true;
         // A failure must not keep the PBX down. Status reports a file that still has the VIP.
-        let _ = crate::network_files::remove_vips(running, vips);
+        let _ = crate::network_files::remove_vips(running, vips, may_interrupt);
     }
     edit::replace(file, &edited).with_context(|| format!("writing {}", escape::path(file)))
 }

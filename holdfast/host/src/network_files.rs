@@ -1,6 +1,8 @@
 //! Reads the files of ifupdown, netplan, systemd-networkd and NetworkManager. `removal` takes the VIP out of them.
 
+mod cloud_init;
 mod edit;
+mod reload;
 mod removal;
 
 use std::net::IpAddr;
@@ -46,6 +48,16 @@ fn assigning(address: IpAddr) -> Vec<(Format, PathBuf)> {
         .chain(ifupdown_files().map(|file| (Format::Ifupdown, file)))
         .filter(|(format, file)| assigns(*format, &text_of(file), address))
         .collect()
+}
+
+/// Returns the line of `ip address` about the address, if this server has it and it passes the filter.
+fn shown(address: IpAddr, filter: &[&str]) -> String {
+    let address = address.to_string();
+    output(&[&["ip", "-oneline", "address", "show", "to", &address], filter].concat()).unwrap_or_default()
+}
+
+fn is_leased(address: IpAddr) -> bool {
+    !shown(address, &["dynamic"]).trim().is_empty()
 }
 
 /// Returns a name for Holdfast's netplan file that sorts after the site's `files`. netplan reads the files in the order

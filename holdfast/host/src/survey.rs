@@ -99,11 +99,11 @@ pub fn with_jails(config: &Config, jails: &Result<Jails>) -> Vec<Notice> {
 }
 
 /// Makes the changes that need no confirmation from the operator, and returns a sentence about each. `pbx_jails` names
-/// the jails that read a replicated log on other nodes.
-pub fn prepare(config: &Config, pbx_jails: &[String]) -> Result<Vec<String>> {
+/// the jails that read a replicated log on other nodes. `may_interrupt` allows a reload of the network.
+pub fn prepare(config: &Config, pbx_jails: &[String], may_interrupt: bool) -> Result<Vec<String>> {
     let mut notes = prepare_fail2ban(config, pbx_jails)?;
     if let Some(vips) = &config.vip {
-        notes.extend(network_files::remove_vips(config, vips)?);
+        notes.extend(network_files::remove_vips(config, vips, may_interrupt)?);
     }
     Ok(notes)
 }
@@ -117,8 +117,8 @@ pub(crate) fn prepare_fail2ban(config: &Config, pbx_jails: &[String]) -> Result<
 }
 
 /// Works like `prepare`, but turns a failure into a warning, for a procedure that can continue without these changes.
-pub fn prepare_or_warn(config: &Config) -> Vec<String> {
-    or_warning(prepare(config, &[]))
+pub fn prepare_or_warn(config: &Config, may_interrupt: bool) -> Vec<String> {
+    or_warning(prepare(config, &[], may_interrupt))
 }
 
 pub(crate) fn or_warning(prepared: Result<Vec<String>>) -> Vec<String> {

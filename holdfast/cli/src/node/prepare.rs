@@ -6,8 +6,11 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_admin::install;
 use holdfast_admin::nodes::Nodes;
-use holdfast_config::defaults;
+use holdfast_config::{Config, Vip, defaults};
 use holdfast_daemon::host::{leaving, survey};
+use holdfast_daemon::preflight::network::is_local;
+use holdfast_daemon::report::internal::Absence;
+use holdfast_daemon::report::view::Cluster;
 
 use crate::escape::printable;
 use crate::output::say;
@@ -32,13 +35,14 @@ impl Prepare {
         );
         // The error is ignored, because the command must also work while the daemon is stopped.
         let status = local::run(Nodes(&config).status(config.this)).unwrap_or_default();
+        let may_interrupt = is_dispensable(&config, &Cluster::of(&status));
         let pbx_jails: Vec<_> = status
             .nodes
             .into_iter()
             .filter_map(|view| view.status)
             .flat_map(|node| node.pbx_jails)
             .collect();
-        let mut lines = survey::prepare(&config, &pbx_jails)?;
+        let mut lines = survey::prepare(&config, &pbx_jails, may_interrupt)?;
         let has_opened = install::offer_ports(
             &config,
             |prompt| Ok(self.open_ports || question::confirm(prompt)?),
@@ -55,4 +59,15 @@ impl Prepare {
         }
         Ok(lines.iter().try_for_each(|line| say(&printable(line)))?)
     }
+}
+
+/// Returns true if the PBX would go on without this server. A node whose daemon does not answer is absent already.
+fn is_dispensable(config: &Config, cluster: &Cluster<'_>) -> bool {
+    let mut vips = config.vip.iter().flat_map(Vip::addresses);
+    let has_vip = vips.any(|vip| is_local(vip.address));
+    let is_needed = cluster.asked().is_some_and(|own| {
+        cluster.active().is_none_or(|active| active.name == own.name)
+            || Absence::of(cluster, own.name).obstacle.is_some()
+    });
+    !has_vip && !is_needed
 }

@@ -8,22 +8,17 @@ use anyhow::{Context as _, Result};
 use holdfast_config::{Config, Vip, VipAddress, same_network, text};
 
 use super::edit::{self, Format};
-use super::{NETPLAN, assigning, text_of};
+use super::reload::Manager;
+use super::{assigning, cloud_init, is_leased, shown};
 use crate::preflight::network::interfaces;
-use crate::{compared, escape, is_in_servers_network, output, run, services};
-
-const CLOUD_INIT_SETTINGS: &str = "/etc/cloud/cloud.cfg.d/90-holdfast.cfg";
-const NO_SECONDARY_ADDRESSES: &str = "\
-# Written by Holdfast. On Azure, cloud-init would otherwise put the VIP into the network file at every boot.
-datasource:
-  Azure:
-    apply_network_config_for_secondary_ips: false
-";
+use crate::{compared, escape, is_in_servers_network, run, services};
 
 struct Edit {
     file: PathBuf,
     format: Format,
     text: String,
+    /// The running program that has the old file in its memory.
+    manager: Option<Manager>,
 }
 
 /// Returns the files from which `remove_vips` would take an address.
@@ -32,26 +27,56 @@ pub fn editable_files(config: &Config, vips: &Vip) -> Vec<PathBuf> {
     all.map(|edit| edit.file).collect()
 }
 
-/// Edits the files, and keeps the old ones. Returns a sentence about each. `config` is this node's, and need not have
-/// the `vips` yet. The addresses of the running system do not change.
-pub fn remove_vips(config: &Config, vips: &Vip) -> Result<Vec<String>> {
+/// Edits the files, keeps the old ones, and has the network manager read the new ones. Returns a sentence about each.
+/// `config` is this node's, and need not have the `vips` yet.
+///
+/// `may_interrupt` is true if the PBX does not need this server's network for a moment. Otherwise a file that needs a
+/// reload stays as it is, so that status keeps reporting it.
+pub fn remove_vips(config: &Config, vips: &Vip, may_interrupt: bool) -> Result<Vec<String>> {
+    let own = config.cluster.nodes[config.this].address;
     let mut notes = Vec::new();
+    let mut reloads = Vec::new();
+    let mut replaced = Vec::new();
     for vip in vips.addresses() {
         for edit in edits(config, vips, &vip) {
             let name = escape::path(&edit.file);
+            let manager = edit.manager.clone().filter(|manager| manager.keeps(own));
+            if manager.is_some() && !may_interrupt {
+                notes.push(format!(
+                    "{name} keeps {}, because its removal interrupts the network. Run `holdfast node prepare` when \
+                     this node is a standby and the other two are up.",
+                    vip.address
+                ));
+                continue;
+            }
             let kept = replace(config, &edit).with_context(|| format!("removing the VIP from {name}"))?;
             notes.push(format!(
                 "Removed {} from {name}. The old file is {}.",
                 vip.address,
-                escape::path(kept)
+                escape::path(&kept)
             ));
+            match manager {
+                Some(manager) => {
+                    reloads.push((manager, edit.format));
+                    replaced.push((edit.file, kept));
+                }
+                None if edit.manager.is_some() => notes.push(format!(
+                    "That takes effect at the next boot, because a reload of the network could take {own} away."
+                )),
+                None => {}
+            }
         }
     }
-    if is_in_servers_network() && would_cloud_init_add(vips) {
-        services::write_file(CLOUD_INIT_SETTINGS.as_ref(), NO_SECONDARY_ADDRESSES, 0o644)?;
-        notes.push(format!(
-            "{CLOUD_INIT_SETTINGS} now keeps cloud-init from adding the VIP."
-        ));
+    reloads.dedup();
+    if let Err(error) = reloads.iter().try_for_each(|(manager, format)| manager.reload(*format)) {
+        // The manager still has the VIP, and may refuse the new files at boot too. The old ones keep that in status.
+        for (file, kept) in replaced.iter().rev() {
+            holdfast_config::edit::replace(file, &text::read(kept)?)?;
+        }
+        return Err(error.context("the network files keep the VIP, because their reload failed"));
+    }
+    if is_in_servers_network() {
+        notes.extend(cloud_init::turn_secondary_addresses_off(Path::new("/"), vips)?);
     }
     Ok(notes)
 }
@@ -66,7 +91,13 @@ fn edits(config: &Config, vips: &Vip, vip: &VipAddress) -> Vec<Edit> {
     };
     let plan = |(format, file): (Format, PathBuf)| {
         let text = edit::without(format, &text::read(&file).ok()?, vip.address, heir)?;
-        Some(Edit { file, format, text })
+        let manager = Manager::of(heir).filter(|_| format != Format::Ifupdown);
+        Some(Edit {
+            file,
+            format,
+            text,
+            manager,
+        })
     };
     files.into_iter().filter_map(plan).collect()
 }
@@ -85,16 +116,11 @@ fn heir(config: &Config, vips: &Vip, vip: &VipAddress) -> Option<IpAddr> {
     let is_alone_in_network = vip.prefix == if vip.address.is_ipv4() { 32 } else { 128 };
     let is_neighbour =
         |address: &IpAddr| same_network(vip.address, vip.prefix, *address) || (is_alone_in_network && *address == own);
-    let shown = |address: &IpAddr, filter: &[&str]| {
-        let address = address.to_string();
-        output(&[&["ip", "-oneline", "address", "show", "to", &address], filter].concat()).unwrap_or_default()
-    };
-    let is_leased = |address: &IpAddr| !shown(address, &["dynamic"]).trim().is_empty();
-    let reaches_network = |address: &IpAddr| has_network(&shown(address, &[]), *address, vip.prefix);
+    let reaches_network = |address: &IpAddr| has_network(&shown(*address, &[]), *address, vip.prefix);
     all.into_iter()
         .flat_map(|interface| interface.addresses)
         .filter(|address| !vips.has_address(*address) && is_neighbour(address) && reaches_network(address))
-        .find(|address| !assigning(*address).is_empty() || is_leased(address))
+        .find(|address| !assigning(*address).is_empty() || is_leased(*address))
 }
 
 /// Returns true if the output of `ip address` has the address with this prefix or a shorter one. With a longer one, the
@@ -120,18 +146,6 @@ fn replace(config: &Config, edit: &Edit) -> Result<PathBuf> {
         let _ = run(&["nmcli", "connection", "load", &edit.file.to_string_lossy()]);
     }
     Ok(copy)
-}
-
-/// Returns true on Azure, where cloud-init writes the secondary addresses of an interface into its file at every boot.
-/// A server that has another secondary address depends on that, and so is left alone.
-fn would_cloud_init_add(vips: &Vip) -> bool {
-    let written = text_of(Path::new(NETPLAN).join("50-cloud-init.yaml"));
-    text_of("/var/lib/cloud/instance/datasource").starts_with("DataSourceAzure")
-        && !Path::new(CLOUD_INIT_SETTINGS).exists()
-        && !written.is_empty()
-        && edit::netplan_addresses(&written)
-            .into_iter()
-            .all(|address| vips.has_address(address))
 }
 
 #[test]

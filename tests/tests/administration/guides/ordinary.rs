@@ -19,12 +19,25 @@ chmod 755 . prerm postinst; dpkg-deb --build /root/pbx /root/pbx.deb; dpkg -i /r
 const UPDATE: &str = "dpkg -i /root/pbx.deb";
 const IS_LOCAL: &str = "findmnt /var/lib/pbx || test -L /var/lib/pbx || echo local";
 
+/// Waits until the node serves without a problem. The stores are on the host's disk, which may be nine tenths full.
 pub(super) fn wait_ok(active: &Machine) {
-    wait_output(
-        active,
-        "holdfast status || true",
-        &format!("OK: {} is serving", active.name()),
-    );
+    let is_ok = || {
+        let status: serde_json::Value = serde_json::from_str(&active.try_run("holdfast status --json || true")?)?;
+        let mut problems = status["problems"].as_array().into_iter().flatten();
+        let is_healthy = problems.all(|problem| problem["severity"] == "info" || problem["id"] == "space-low");
+        anyhow::ensure!(
+            is_healthy && status["active"] == active.name(),
+            "{}",
+            status["problems"]
+        );
+        Ok(Some(()))
+    };
+    wait_for(
+        &format!("{} to serve without a problem", active.name()),
+        PATIENCE,
+        is_ok,
+    )
+    .unwrap();
 }
 
 #[test]
@@ -224,5 +237,18 @@ fn a_restart_of_networkd_moves_nothing_and_a_vip_in_its_files_is_removed_or_repo
         machines.ping_vip().unwrap();
     }
     assert_eq!(sh(n1, "sleep 8; cat /var/lib/pbx/starts"), starts);
-    sh(n1, "holdfast status | grep '^OK: n1'");
+
+    // The active node has kept its file. A standby removes the VIP, and networkd forgets it too.
+    wait_output(n1, "holdfast status || true", "vip-in-network-file");
+    sh(
+        n1,
+        "holdfast wait --node n2; holdfast switchover n2; holdfast wait --node n1",
+    );
+    wait_output(n1, "holdfast node prepare", "Removed");
+    let added = sh(
+        n1,
+        "sleep 1; timeout 6 ip -4 monitor address & sleep 1; ip link set eth0 down; sleep 1; ip link set eth0 up; wait",
+    );
+    assert!(added.contains(ADDRESSES[0]) && !added.contains(VIP), "{added}");
+    wait_output(n1, "holdfast status || true", "OK: n2");
 }

@@ -1,0 +1,63 @@
+//! Makes the running network manager forget a VIP that has left its files. It would otherwise add the VIP again whenever
+//! the link comes back.
+//!
+//! A reload takes the addresses away that are in no file, including the agent's VIP. It may also renew a DHCP lease from
+//! the start, and reset the links of a bond.
+
+use std::net::IpAddr;
+
+use anyhow::Result;
+
+use super::edit::Format;
+use super::{assigning, is_leased, text_of};
+use crate::preflight::network::interfaces;
+use crate::{output, run};
+
+/// The running program that has configured an interface from its files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Manager {
+    Networkd,
+    NetworkManager { interface: String },
+}
+
+impl Manager {
+    /// Returns the manager of the interface that has this address. ifupdown is none, because it remembers nothing.
+    pub(super) fn of(address: IpAddr) -> Option<Self> {
+        let mut all = interfaces().ok()?.into_iter();
+        let interface = all.find(|interface| interface.addresses.contains(&address))?.name;
+        let index = text_of(format!("/sys/class/net/{interface}/ifindex"));
+        if text_of(format!("/run/systemd/netif/links/{}", index.trim())).contains("NETWORK_FILE=") {
+            return Some(Self::Networkd);
+        }
+        let connection = output(&[
+            "nmcli",
+            "--get-values",
+            "GENERAL.CONNECTION",
+            "device",
+            "show",
+            &interface,
+        ])
+        .ok()?;
+        (!connection.trim().is_empty()).then_some(Self::NetworkManager { interface })
+    }
+
+    /// Returns true if a reload leaves this address in place.
+    pub(super) fn keeps(&self, address: IpAddr) -> bool {
+        let is_in_file = assigning(address).iter().any(|(format, _)| *format != Format::Ifupdown);
+        (is_in_file && !is_leased(address)) || Self::of(address).as_ref() != Some(self)
+    }
+
+    /// Puts an edited file of this format into effect.
+    pub(super) fn reload(&self, format: Format) -> Result<()> {
+        if format == Format::Netplan {
+            run(&["netplan", "generate"])?;
+        }
+        match self {
+            Self::Networkd => run(&["networkctl", "reload"]),
+            Self::NetworkManager { interface } => {
+                run(&["nmcli", "connection", "reload"])?;
+                run(&["nmcli", "device", "reapply", interface])
+            }
+        }
+    }
+}
