@@ -49,10 +49,30 @@ fn a_generated_password_must_be_shown_and_one_file_comes_back() {
         &format!("cd out; RESTIC_CACHE_DIR=$OLDPWD/cache {get} $mount/greeting"),
     );
     fail(&format!("{get} $mount/greeting --to out"), "exists");
-    fail(&format!("{get} $mount/absent --to out"), "no such file");
+    fail(
+        &format!("{get} $mount/absent --to out"),
+        ": ./absent: the backup has no such file",
+    );
+    fail(
+        &format!("{get} $mount/calls-wal --to out"),
+        "/calls-wal: it may be a part",
+    );
     fail(&format!("{get} /etc/hostname --to out"), "replicated directory");
     assert_eq!(
         run(&active, "ls -A out; cat out/greeting $mount/greeting"),
         "greeting\nold\nnew\n"
     );
+
+    // Without the classes, a restore could not tell which files to keep.
+    run(
+        &active,
+        r#"set -a; . ${config%/*}/backup.env
+        flags=$(restic snapshots --json | jq -r 'last | "--host \(.hostname) --tag \(.tags | join(","))"')
+        restic restore latest --target copy; cd copy; echo damaged >holdfast-site/site.json; restic backup $flags *"#,
+    );
+    fail(
+        "holdfast backup restore --config $config --yes --work-dir .",
+        "classes cannot be read",
+    );
+    assert_eq!(run(&active, "cat $mount/greeting"), "new\n");
 }

@@ -67,10 +67,7 @@ impl Survey {
     /// Fails if the selection names a path that does not exist, selects nothing, or selects only a part of a database.
     fn check(&self, selection: &Selection, mount: &RootedPath) -> Result<()> {
         if let Some(path) = selection.only.iter().find(|path| !self.found.contains(*path)) {
-            bail!(
-                "--only {}: the backup has no such file or directory",
-                escape::path(path)
-            );
+            bail!("./{}: the backup has no such file or directory", escape::path(path));
         }
         for path in selection.except.iter().filter(|path| !self.found.contains(*path)) {
             ensure!(
@@ -171,7 +168,7 @@ fn fetch(
     let meta = work.metadata()?;
     ensure!(
         meta.uid() == 0 && meta.mode() & 0o777 == 0o700,
-        "other users have access to it; choose another --work-dir"
+        "other users have access to it; remove it, or download to another directory"
     );
 
     // A finished download is named after its backup and its selection. Reuse it if it is intact.
@@ -199,7 +196,7 @@ fn fetch(
     for earlier in work.entries()? {
         work.join(earlier?.0).remove_tree()?;
     }
-    check_room(&work, survey.bytes).context("choose another --work-dir")?;
+    check_room(&work, survey.bytes).context("download to another directory")?;
     observer.note(&format!(
         "Downloading {} to {}.",
         words::bytes(survey.bytes),
@@ -252,10 +249,13 @@ fn fetch(
     // Make sure that restic has left out no file. The mount's file at that path would count as newer than the backup,
     // and be set aside.
     let (files, _) = aside::measure(&top)?;
+    let advice = match selection.only.is_empty() || selection.except.is_empty() {
+        true => "",
+        false => ". It cannot select a name that is not UTF-8, so use either --only or --except",
+    };
     ensure!(
         files == survey.files,
-        "restic has written {files} of {} files. It cannot select a name that is not UTF-8, so use either --only or \
-         --except",
+        "restic has written {files} of {} files{advice}",
         survey.files
     );
 

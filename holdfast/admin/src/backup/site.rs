@@ -63,18 +63,14 @@ impl Site {
             .transpose()
     }
 
-    /// Returns the classes that a backup has. If they cannot be read, that is only a warning, so that the data can be
-    /// restored anyway.
-    pub(crate) fn classes(repository: &Repository, backup: &Backup, observer: &dyn Observer) -> SavedClasses {
-        match Self::of(repository, backup) {
-            Ok(site) => site.map(|site| site.classes).unwrap_or_default(),
-            Err(error) => {
-                observer.note(&format!(
-                    "WARNING: the backup's classes cannot be read, so repeat your `holdfast classes set` commands: {error:#}"
-                ));
-                SavedClasses::default()
-            }
-        }
+    /// Returns the classes that a backup has. A restore must not go on without them, because they decide which
+    /// recordings it keeps, and what it treats as a database.
+    pub(crate) fn classes(repository: &Repository, backup: &Backup) -> Result<SavedClasses> {
+        let site = Self::of(repository, backup).context(
+            "the backup's classes cannot be read. Try again, use another backup, or get its files with `holdfast backup \
+             restore --to DIRECTORY`",
+        )?;
+        Ok(site.map(|site| site.classes).unwrap_or_default())
     }
 
     /// Returns the archive of recordings that the backup's configuration names, if any.

@@ -10,9 +10,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, text};
-use holdfast_host::SETTINGS_FILE;
 use holdfast_host::backups::{PASSWORD_FILE, assignment, keep_password, restic};
 use holdfast_host::migration::binds;
+use holdfast_host::{ANSWER_WITHIN, SETTINGS_FILE};
 use holdfast_proto::setup::BackupSettings;
 use holdfast_proto::setup::backup_settings::Stage;
 use holdfast_status::internal::Key;
@@ -75,13 +75,33 @@ enum Origin {
     Generated,
 }
 
-/// Records that the operator has a copy of this repository's password, if `answer` is that password.
-pub fn confirm_password(repository: &Repository, answer: &str, socket: &Path) -> Result<()> {
-    let password = match repository.setting("RESTIC_PASSWORD_FILE") {
-        Some(file) => text::read(file.as_ref()).with_context(|| format!("reading {}", escape::path(&file)))?,
-        None => repository.setting("RESTIC_PASSWORD").unwrap_or_default(),
+/// Returns the password that restic takes from these settings, whatever the operator's environment has.
+pub fn password_in(settings: &str) -> Result<String> {
+    let repository = Repository::with_settings(&format!(
+        "unset RESTIC_PASSWORD_COMMAND RESTIC_PASSWORD_FILE RESTIC_PASSWORD\n{settings}"
+    ))?;
+    let setting = |name| repository.setting(name).filter(|value| !value.is_empty());
+    let password = if let Some(command) = setting("RESTIC_PASSWORD_COMMAND") {
+        let words = ["/bin/sh", "-c", &format!("set -a; eval \"$SETTINGS\" >&2; {command}")];
+        Program::from_words(&words, Limit::Total(ANSWER_WITHIN))
+            .named("RESTIC_PASSWORD_COMMAND".to_owned())
+            .env("SETTINGS", settings)
+            .output()?
+    } else if let Some(file) = setting("RESTIC_PASSWORD_FILE") {
+        text::read(file.as_ref()).with_context(|| format!("reading {}", escape::path(&file)))?
+    } else {
+        setting("RESTIC_PASSWORD").unwrap_or_default()
     };
-    ensure!(answer == password.trim(), "that is not the password of the backups");
+    ensure!(
+        !password.trim().is_empty(),
+        "these settings give no password. Run `holdfast backup setup`"
+    );
+    Ok(password.trim().to_owned())
+}
+
+/// Records that the operator has a copy of the backups' `password`, if `answer` is that password.
+pub fn confirm_password(password: &str, answer: &str, socket: &Path) -> Result<()> {
+    ensure!(answer == password, "that is not the password of the backups");
     note_password(false, socket)
 }
 
@@ -372,6 +392,25 @@ pub(super) fn procedure(nodes: &[(usize, &str)]) -> Procedure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_password_comes_from_where_restic_takes_it() {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        std::io::Write::write_all(&mut file, b"second\n").unwrap();
+        let mut settings = "RESTIC_REPOSITORY=/srv/backup\n".to_owned();
+        assert!(password_in(&settings).is_err());
+        for (line, expected) in [
+            ("RESTIC_PASSWORD=first\n".to_owned(), "first"),
+            (format!("RESTIC_PASSWORD_FILE={}\n", file.path().display()), "second"),
+            (
+                "VAULT=third\nRESTIC_PASSWORD_COMMAND='printenv VAULT'\n".to_owned(),
+                "third",
+            ),
+        ] {
+            settings += &line;
+            assert_eq!(password_in(&settings).unwrap(), expected);
+        }
+    }
 
     #[test]
     fn only_lines_that_systemd_and_the_shell_read_alike_are_portable() {

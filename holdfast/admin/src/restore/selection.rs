@@ -82,6 +82,14 @@ impl Selection {
         })
     }
 
+    /// Selects one path. An error names no option.
+    pub(crate) fn of_path(mount: &Path, path: &Path) -> Result<Self> {
+        Ok(Self {
+            only: vec![relative(mount, path)?],
+            except: Vec::new(),
+        })
+    }
+
     pub fn is_everything(&self) -> bool {
         *self == Self::default()
     }

@@ -1,8 +1,7 @@
 //! `holdfast backup confirm-password`: the operator shows that they have the password, which must outlive the nodes.
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_admin::backup::Repository;
-use holdfast_admin::procedures::backups::confirm_password;
+use holdfast_admin::procedures::backups::{confirm_password, password_in};
 
 use crate::local::Target;
 use crate::output::say;
@@ -11,13 +10,12 @@ use crate::{escape, question};
 
 /// Asks for the password, and ends the problem `backup-password-unsaved` if it is right. Returns false without an answer.
 pub(super) fn ask(target: &Target) -> Result<bool> {
-    // The repository is that of the timer's job, whatever the operator's environment names.
     let socket = target.resolve()?;
     let file = config_file(target, &socket).with_file_name(holdfast_host::SETTINGS_FILE);
     let settings = holdfast_config::text::read(&file).with_context(|| format!("reading {}", escape::path(&file)))?;
-    let own = Repository::with_settings(&settings)?;
+    let password = password_in(&settings).with_context(|| format!("reading {}", escape::path(&file)))?;
     let question = "Enter the backups' password from your copy outside the cluster:";
-    Ok(question::ask_for(question, |answer| confirm_password(&own, answer, &socket))?.is_some())
+    Ok(question::ask_for(question, |answer| confirm_password(&password, answer, &socket))?.is_some())
 }
 
 pub(super) fn confirm(target: &Target) -> Result<()> {

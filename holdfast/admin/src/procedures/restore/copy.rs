@@ -40,7 +40,8 @@ impl Get<'_> {
         let relative = (resolved.iter().map(PathBuf::as_path).chain([self.path]))
             .find_map(|path| in_mount(path, &config.mount.path, &directories))
             .with_context(|| format!("expected a path in a replicated directory; got {name}"))?;
-        let selection = Selection::new(&config.mount.path, std::slice::from_ref(&relative), &[])?;
+        let selection =
+            Selection::of_path(&config.mount.path, &relative).with_context(|| format!("cannot get {name}"))?;
 
         let to = RootedPath::open_root(&holdfast_beneath::resolve(self.to)?)
             .with_context(|| format!("--to {}", escape::path(self.to)))?;

@@ -91,7 +91,12 @@ impl Job {
             .mount
             .take()
             .map_or_else(|| lock(Path::new(&node.mount_path)), Ok)?;
-        let lacks_backup = format!("this node lacks the backup {:.8} and cannot get it", self.marker.backup);
+        // The password of a repository that the operator has named is on no other node.
+        let lacks_backup = format!(
+            "this node lacks the backup {0:.8} and cannot get it. Run `holdfast backup restore {0:.8} --repository \
+             REPOSITORY --password-file FILE` here",
+            self.marker.backup
+        );
         match action {
             Action::Download => self.download(cx, &status, &mount).context(lacks_backup)?,
             Action::CopyBackup => {
@@ -139,7 +144,7 @@ impl Job {
             .map(Path::new)
             .filter(|directory| directory.is_dir());
         let work = work_directory(parent.unwrap_or(WORK_DIR.as_ref()), status, mount)?;
-        self.classes = Site::classes(repository, backup, cx.console).selected(&marker.selection);
+        self.classes = Site::classes(repository, backup)?.selected(&marker.selection, mount);
         let rules = Rules::new(
             &self.classes.over(&classes(cx)?),
             !marker.delete_newer_recordings,

@@ -95,7 +95,7 @@ impl Restore<'_> {
         let delete_newer_recordings =
             self.delete_newer_recordings || resumed.is_some_and(|marker| marker.delete_newer_recordings);
         let present_classes = classes(cx)?;
-        let saved_classes = Site::classes(self.repository, &backup, cx.console).selected(&selection);
+        let saved_classes = Site::classes(self.repository, &backup)?.selected(&selection, &mount);
         let classes = saved_classes.over(&present_classes);
         let rules = Rules::new(&classes, !delete_newer_recordings, selection);
         let work = work_directory(self.work_dir, &status, &mount)?;
