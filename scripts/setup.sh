@@ -21,7 +21,7 @@ packages=(
     # (power cuts lay both file systems over each other on loop devices)
     attr acl e2fsprogs xfsprogs mount rsync fio python3 python3-lmdb logrotate nats-server libnss-wrapper
     # the backup timer
-    restic
+    restic openssh-client
     # to play repaired recordings
     sox
     # three booted machines, for the tests of systemd's units

@@ -30,13 +30,28 @@ fn private(path: &Path, contents: String) -> SharedFile {
 /// list is empty for another kind of repository, and without ssh.
 pub fn files(config_file: &Path) -> Vec<SharedFile> {
     let settings = text::read(&config_file.with_file_name(SETTINGS_FILE)).unwrap_or_default();
-    let mut lines = settings.lines().rev();
-    let repository = lines.find_map(|line| line.trim().strip_prefix("RESTIC_REPOSITORY="));
     // With -G, ssh only prints its settings for that server.
-    repository
-        .and_then(|value| destination(value.trim_matches(['"', '\''])))
+    repository(&settings)
+        .and_then(|repository| destination(&repository))
         .and_then(|server| output(&["ssh", "-G", "--", &server]).ok())
         .map_or_else(Vec::new, |options| named_by(&options, HOME.as_ref()))
+}
+
+fn repository(settings: &str) -> Option<String> {
+    let value = |start: &str| {
+        let mut lines = settings.lines().rev();
+        let value = lines.find_map(|line| line.trim().strip_prefix(start))?;
+        Some(value.trim_matches(['"', '\'']).to_owned())
+    };
+    let from_file = || {
+        Some(
+            text::read(value("RESTIC_REPOSITORY_FILE=")?.as_ref())
+                .ok()?
+                .trim()
+                .to_owned(),
+        )
+    };
+    value("RESTIC_REPOSITORY=").or_else(from_file)
 }
 
 fn named_by(options: &str, home: &Path) -> Vec<SharedFile> {
@@ -45,8 +60,13 @@ fn named_by(options: &str, home: &Path) -> Vec<SharedFile> {
         all.filter(move |(found, _)| *found == name).map(|(_, value)| value)
     };
     let expand = |path: &str| {
-        path.strip_prefix("~/")
-            .map_or(PathBuf::from(path), |rest| home.join(rest))
+        // ssh prints the path of a key with its tokens.
+        let mut path = path.to_owned();
+        for (token, option) in [("%h", "hostname"), ("%n", "host"), ("%p", "port"), ("%r", "user")] {
+            path = path.replace(token, values(option).next().unwrap_or(token));
+        }
+        let in_home = path.strip_prefix("~/").or(path.strip_prefix("%d/"));
+        in_home.map_or(PathBuf::from(&path), |rest| home.join(rest))
     };
     let paths = values("identityfile").map(expand).chain([home.join(".ssh/config")]);
     let read = |path: PathBuf| Some(private(&path, text::read(&path).ok()?));
@@ -91,5 +111,40 @@ mod tests {
         }
         let found = named_by("identityfile ~/.ssh/absent\nidentityfile ~/.ssh/backup\n", home.path());
         assert_eq!(found, [private(&home.path().join(".ssh/backup"), "backup".into())]);
+    }
+
+    #[test]
+    fn a_new_server_gets_the_key_and_knows_the_repositorys_host() {
+        let directory = tempfile::tempdir().unwrap();
+        let home = directory.path();
+        let ssh = home.join(".ssh");
+        let script = r#"mkdir "$1"; cd "$1"
+            for key in backup@nas.test other; do ssh-keygen -q -t ed25519 -N '' -f $key; done
+            for host in '[nas.test]:2222' other.test; do echo "$host $(cat other.pub)"; done >known_hosts
+            ssh-keygen -q -H -f known_hosts
+            printf 'Host nas\nHostName nas.test\nPort 2222\nIdentityFile ~/.ssh/%%r@%%h\n' >config
+            echo "UserKnownHostsFile $1/known_hosts $1/known_hosts2" >>config
+            echo sftp:backup@nas:/srv/pbx >../repository"#;
+        output(&["sh", "-ec", script, "sh", &ssh.to_string_lossy()]).unwrap();
+        let path = |name: &str| ssh.join(name).to_string_lossy().into_owned();
+        let key = text::read(&ssh.join("backup@nas.test")).unwrap();
+
+        let settings = format!("RESTIC_REPOSITORY_FILE=\"{}/repository\"\n", home.display());
+        let server = destination(&repository(&settings).unwrap()).unwrap();
+        let options = output(&["ssh", "-G", "-F", &path("config"), "--", &server]).unwrap();
+        let found = named_by(&options, home);
+        std::fs::remove_dir_all(&ssh).unwrap();
+        let mut written = Vec::new();
+        crate::files::install(&home.join("holdfast"), &found, &mut written).unwrap();
+
+        assert_eq!(
+            written,
+            ["backup@nas.test", "config", "known_hosts2"].map(|name| ssh.join(name))
+        );
+        assert_eq!(text::read(&written[0]).unwrap(), key);
+        // ssh refuses a key that others can read, and so does this command.
+        output(&["ssh-keygen", "-y", "-f", &path("backup@nas.test")]).unwrap();
+        let is_known = |host| output(&["ssh-keygen", "-F", host, "-f", &path("known_hosts2")]).is_ok();
+        assert!(is_known("[nas.test]:2222") && !is_known("other.test"));
     }
 }

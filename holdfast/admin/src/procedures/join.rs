@@ -4,6 +4,7 @@
 use std::ffi::OsString;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_config::text;
 use holdfast_host::migration;
 use holdfast_proto::control::SharedFile;
 use serde::{Deserialize, Serialize};
@@ -64,6 +65,16 @@ impl Job {
         let session = Session::open(cx, NAME)?;
         session.undo_earlier()?;
         self.created = setup::missing(cx, &self.files);
+        // No file is replaced. A key or the SSH settings of this server may have the name of those for the backups.
+        for file in self.files.iter().filter(|file| file.path.contains("/.ssh/")) {
+            if text::read(file.path.as_ref()).is_ok_and(|own| file.contents != own.as_bytes()) {
+                cx.say(&format!(
+                    "WARNING: this server keeps its own {}, which differs from the cluster's. If the backups need that \
+                     file, repeat `holdfast backup setup`, which tests every node.",
+                    escape::path(&file.path)
+                ));
+            }
+        }
         session.begin(
             procedure(),
             record::Job::Join(self),
