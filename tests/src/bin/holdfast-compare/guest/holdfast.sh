@@ -22,7 +22,8 @@ share)
     holdfast init --cluster compare --node n1=10.0.0.131 --node n2=10.0.0.132 --node n3=10.0.0.133 --priority n3=0 \
         --vip 10.0.0.130/24 --profile kamailio --out /root/cluster >/dev/null
     sed --in-place 's/RECORD_CALLS=off/RECORD_CALLS=on/' /root/cluster/*/kamailio/settings.sh
-    # The guests have no nftables.
+    # ports.sh needs a table of the family `ip`. Debian builds the guests' user-mode kernel without CONFIG_NF_TABLES_IPV4,
+    # so installing nftables would not help. Redis and rtpengine therefore stay open to local users, as with DRBD.
     sed --in-place '/^check_command.*ports.sh/d' /root/cluster/*/holdfast.toml
     tar --create --gzip --directory /root/cluster . | base64 --wrap=0
     ;;
