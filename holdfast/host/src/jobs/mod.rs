@@ -6,9 +6,11 @@
 
 mod copies;
 mod files;
+mod shell;
 mod text;
 mod usage;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -19,11 +21,11 @@ use serde::{Deserialize, Serialize};
 
 pub use self::copies::export;
 pub(crate) use self::copies::install;
-use self::files::{CRONTAB, File, Source};
-use self::text::{CronLine, Obstacle};
+use self::files::{Disk, File, Source};
+use self::text::Obstacle;
 use self::usage::Usage;
 use crate::local_directories::{binds, links};
-use crate::{escape, run, services};
+use crate::{escape, services};
 
 /// FusionPBX's installer writes its password for the database into these nightly jobs.
 pub(crate) const FUSIONPBX_JOBS: [&str; 2] = [
@@ -40,8 +42,7 @@ pub enum Left {
 
 /// What the jobs of one server are judged by.
 struct Server {
-    root: PathBuf,
-    replicated: Vec<PathBuf>,
+    disk: Disk,
     /// The files whose jobs a profile guards and copies.
     of_profile: Vec<PathBuf>,
     /// The PBX's services, which vip-agent keeps from starting on a standby.
@@ -63,8 +64,7 @@ impl Server {
         }
         let directories = binds(units).into_iter().chain(links(units));
         Some(Self {
-            root: "/".into(),
-            replicated: directories.chain([config.mount.path.clone()]).collect(),
+            disk: Disk::new("/".into(), directories.chain([config.mount.path.clone()]).collect()),
             of_profile,
             services: services::of(units).map(str::to_owned).collect(),
         })
@@ -72,7 +72,7 @@ impl Server {
 
     /// Returns the schedules that nothing else of Holdfast takes care of.
     fn sources(&self) -> Vec<Source> {
-        let mut all = files::sources(&self.root);
+        let mut all = files::sources(&self.disk);
         all.retain(|source| match source {
             Source::Table(file, _) | Source::Script(file) => !self.of_profile.contains(&file.path),
             Source::Timer(timer) => !self.services.contains(&timer.service),
@@ -80,36 +80,22 @@ impl Server {
         all
     }
 
-    fn usage(&self, code: &str) -> Usage {
-        Usage::of(code, &self.replicated)
-    }
-
-    /// A package's own job works as well on the local directories as on any other server. /etc/crontab comes from a
-    /// package, but is there to be edited.
-    fn is_packaged(&self, file: &Path) -> bool {
-        file != self.root.join(CRONTAB) && run(&["dpkg-query", "--search", &file.to_string_lossy()]).is_ok()
-    }
-
-    fn plan(&self) -> Plan {
-        let mut plan = Plan::default();
+    fn plan(&self, confirmed: &[String]) -> Plan {
+        let disk = &self.disk;
+        let mut plan = Plan {
+            confirmed: confirmed.to_vec(),
+            ..Plan::default()
+        };
         for source in self.sources() {
             match &source {
                 Source::Table(file, owner) => {
-                    let mut shell = "/bin/sh";
                     let mut after = String::new();
-                    for (number, line) in (1..).zip(file.text.split_inclusive('\n')) {
-                        shell = text::values(line, "SHELL").last().unwrap_or(shell);
-                        let guarded = CronLine::parse(line, owner.as_deref()).and_then(|job| {
+                    for (number, (line, job)) in (1..).zip(text::lines(&file.text, owner.as_deref())) {
+                        // The scripts that such a line runs are jobs of their own.
+                        let job = job.filter(|job| !job.command.contains("run-parts --report /etc/cron."));
+                        let guarded = job.and_then(|job| {
                             let name = format!("{}, line {number}", escape::path(&file.path));
-                            let is_used = |line: &&str| {
-                                text::assignment(line).is_some_and(|(name, _)| {
-                                    [format!("${name}"), format!("${{{name}}}")]
-                                        .iter()
-                                        .any(|it| job.command.contains(it))
-                                })
-                            };
-                            let code = Vec::from_iter(after.lines().filter(is_used).chain([job.command])).join("\n");
-                            plan.judge(self, name, &file.path, &code, job.guarded(shell))
+                            plan.judge(disk, name, &file.path, &Usage::of_line(disk, &job), job.guarded())
                         });
                         after += guarded.as_deref().unwrap_or(line);
                     }
@@ -117,7 +103,8 @@ impl Server {
                 }
                 Source::Script(file) => {
                     let (name, guarded) = (escape::path(&file.path), text::guard_script(&file.text));
-                    if let Some(after) = plan.judge(self, name, &file.path, &file.text, guarded) {
+                    let usage = Usage::of_script(disk, &file.path, &file.text);
+                    if let Some(after) = plan.judge(disk, name, &file.path, &usage, guarded) {
                         plan.edit(file, after);
                     }
                 }
@@ -128,7 +115,7 @@ impl Server {
                         false => Err("its service comes from a package"),
                     };
                     let name = escape::printable(&timer.name);
-                    let after = plan.judge(self, name, first, &timer.code(), guarded);
+                    let after = plan.judge(disk, name, first, &Usage::of_timer(disk, timer), guarded);
                     for (file, after) in timer.commands.iter().zip(after.into_iter().flatten()) {
                         plan.edit(file, after);
                     }
@@ -141,17 +128,22 @@ impl Server {
     /// Removes all guards. On a former standby, the jobs that had one are switched off first, and `disable` does that for
     /// a timer.
     fn release(&self, left: Left, disable: impl Fn(&str) -> Result<()>) -> Result<()> {
-        let must_stop = |code: &str| left == Left::AsStandby && self.usage(code).is_guarded;
+        let disk = &self.disk;
+        let mut scripts = BTreeSet::new();
+        let mut must_stop = |usage: Usage| {
+            scripts.extend(usage.needs);
+            left == Left::AsStandby && usage.is_guarded
+        };
         let unguard = |file: &File, text: &str| match text::unguard(text) {
             plain if plain == file.text => Ok(()),
             plain => files::rewrite(&file.path, &plain),
         };
-        let all = files::sources(&self.root);
+        let all = files::sources(&self.disk);
         // Several timers may share a service, so all of them stop before any loses its guard.
         for source in &all {
             match source {
-                Source::Timer(timer) if must_stop(&timer.code()) => disable(&timer.name)?,
-                Source::Script(file) if must_stop(&file.text) => {
+                Source::Timer(timer) if must_stop(Usage::of_timer(disk, timer)) => disable(&timer.name)?,
+                Source::Script(file) if must_stop(Usage::of_script(disk, &file.path, &file.text)) => {
                     let script = RootedPath::anywhere(&file.path).and_then(|script| script.node());
                     script
                         .and_then(|script| script.set_mode(0o600))
@@ -164,19 +156,22 @@ impl Server {
             match source {
                 Source::Table(file, owner) => {
                     let stops_all = left == Left::AsStandby && text::has_freepbx_shell(&file.text);
-                    let switch_off = |line: &str| match CronLine::parse(line, owner.as_deref()) {
-                        Some(job) if stops_all || must_stop(job.command) => {
+                    let lines = text::lines(&file.text, owner.as_deref()).map(|(line, job)| match job {
+                        Some(job) if must_stop(Usage::of_line(disk, &job)) || stops_all => {
                             format!("# The PBX has left this server: {}", text::unguard(line))
                         }
                         _ => line.to_owned(),
-                    };
-                    unguard(
-                        file,
-                        &String::from_iter(file.text.split_inclusive('\n').map(switch_off)),
-                    )?;
+                    });
+                    unguard(file, &String::from_iter(lines))?;
                 }
                 Source::Script(file) => unguard(file, &file.text)?,
                 Source::Timer(timer) => timer.commands.iter().try_for_each(|file| unguard(file, &file.text))?,
+            }
+        }
+        for script in scripts.into_iter().filter_map(File::read) {
+            let plain = text::unguard_script(&script.text);
+            if plain != script.text {
+                files::rewrite(&script.path, &plain)?;
             }
         }
         Ok(())
@@ -190,60 +185,98 @@ struct Edit {
     after: String,
 }
 
-/// What a migration does with this server's jobs. The lists name them for the operator.
+/// What becomes of a job in a migration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// It gets a guard or has one, and the other servers get it too.
+    Shared,
+    /// It gets a guard or has one, but is not safe on another server.
+    Local,
+    /// It uses the data, but cannot take a guard.
+    Unguardable,
+    /// It may use the data, and stays as it is unless the operator confirms that.
+    Doubtful,
+    /// It is a backup of the whole server, and stays as it is.
+    Backup,
+    /// Nothing suggests that it uses the data, so it stays as it is.
+    Unrelated,
+}
+
+pub struct Verdict {
+    pub name: String,
+    pub fate: Fate,
+    pub reason: Option<&'static str>,
+    /// The migration must not go on without the operator's consent to this.
+    pub needs_answer: bool,
+}
+
+impl std::fmt::Display for Verdict {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.reason {
+            Some(reason) => write!(formatter, "{}: {reason}", self.name),
+            None => formatter.write_str(&self.name),
+        }
+    }
+}
+
+/// What a migration does with this server's jobs.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Plan {
     edits: Vec<Edit>,
-    /// The jobs that get a guard or have one, and that the other servers get too.
     #[serde(skip)]
-    pub guarded: Vec<String>,
-    /// The jobs that would need a guard, each with the reason why it gets none.
+    confirmed: Vec<String>,
+    /// One for each job of the site.
     #[serde(skip)]
-    pub unguarded: Vec<String>,
-    /// The backups of the whole server, which stay as they are.
-    #[serde(skip)]
-    pub backups: Vec<String>,
+    pub verdicts: Vec<Verdict>,
 }
 
 impl Plan {
-    /// Examines this server's jobs. `future` is its configuration after the migration.
-    pub fn new(future: &Config) -> Self {
-        Server::of(future).map(|server| server.plan()).unwrap_or_default()
+    /// Examines this server's jobs. `future` is its configuration after the migration, and `confirmed` names the doubtful
+    /// jobs of which the operator has said that they use the data.
+    pub fn new(future: &Config, confirmed: &[String]) -> Self {
+        Server::of(future).map(|it| it.plan(confirmed)).unwrap_or_default()
     }
 
-    /// Adds a job to its list, and returns its `guarded` form if it is to get that.
+    /// Adds the verdict on a job, and returns its `guarded` form if it is to get that.
     fn judge<T>(
         &mut self,
-        server: &Server,
+        disk: &Disk,
         name: String,
         file: &Path,
-        code: &str,
+        usage: &Usage,
         guarded: Result<T, Obstacle>,
     ) -> Option<T> {
-        let mut usage = server.usage(code);
-        usage.uses_data |= usage.is_guarded;
-        if usage.is_guard_lasting && usage.obstacle.is_none() {
-            self.guarded.push(name);
+        // A package's own job works as well on the local directories as on any other server.
+        if !usage.is_guard_lasting && disk.is_packaged(file) {
             return None;
         }
-        if !(usage.uses_data || usage.copies_server || usage.mirrors) || server.is_packaged(file) {
-            return None;
-        }
-        // On several servers, such a job would mix their own files in one copy.
-        let guarded = match usage.copies_server {
-            true if usage.uses_data || usage.mirrors_server => Err("it also copies this server's own files"),
-            true => {
-                self.backups.push(name);
-                return None;
-            }
-            false if !usage.uses_data => Err("it deletes from a copy, and may read a replicated directory"),
-            false => usage.obstacle.map_or(guarded, Err),
+        let uses_data = usage.uses_data || usage.is_guarded || self.confirmed.contains(&name);
+        let (fate, reason) = match (&guarded, usage.obstacle) {
+            _ if !uses_data && usage.doubt.is_some() => (Fate::Doubtful, usage.doubt),
+            _ if !uses_data && usage.copies_server => (Fate::Backup, None),
+            _ if !uses_data => (Fate::Unrelated, None),
+            (Err(why), _) if !usage.is_guard_lasting => (Fate::Unguardable, Some(*why)),
+            (_, Some(why)) => (Fate::Local, Some(why)),
+            (_, None) => (Fate::Shared, None),
         };
-        match &guarded {
-            Ok(_) => self.guarded.push(name),
-            Err(why) => self.unguarded.push(format!("{name}: {why}")),
+        self.verdicts.push(Verdict {
+            name,
+            fate,
+            reason,
+            needs_answer: reason.is_some() && !usage.is_guard_lasting,
+        });
+        for script in usage.needs.iter().filter(|_| usage.detaches) {
+            // Other jobs may run the same script, so it must use the data whoever runs it.
+            if let Some(script) = File::read(script.clone())
+                && let own = Usage::of_script(disk, &script.path, &script.text)
+                && own.uses_data
+                && !own.is_guard_lasting
+                && let Ok(after) = text::guard_script(&script.text)
+            {
+                self.edit(&script, after);
+            }
         }
-        guarded.ok()
+        guarded.ok().filter(|_| uses_data && !usage.is_guard_lasting)
     }
 
     fn edit(&mut self, file: &File, after: String) {
@@ -287,11 +320,7 @@ impl Plan {
     }
 
     fn reload(&self) -> Result<()> {
-        if self
-            .edits
-            .iter()
-            .any(|edit| edit.file.starts_with(crate::files::SYSTEMD))
-        {
+        if self.edits.iter().any(|edit| files::is_unit(&edit.file)) {
             systemctl::run(&["daemon-reload"])?;
         }
         Ok(())

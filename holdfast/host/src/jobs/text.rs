@@ -1,7 +1,8 @@
 //! Reads and edits the lines of crontabs, scripts and services. Nothing here touches a file.
 
-/// Ends a shell on a standby, and ties it to the mount on the active node.
-const SHELL_GUARD: &str = "/usr/bin/holdfast if-active --shell || exit 0";
+/// Ties a shell to the mount on the active node. Elsewhere the shell ends: with 0 on a standby, and with an error if the
+/// role is unknown.
+const SHELL_GUARD: &str = "/usr/bin/holdfast if-active --shell || exit $(($? - 1))";
 const COMMAND_GUARD: &str = "/usr/bin/holdfast if-active -- ";
 const IF_ACTIVE: &str = "holdfast if-active";
 /// FreePBX's profile guards a whole crontab with this line, and renames the site's own `SHELL`.
@@ -14,7 +15,7 @@ const COMMAND_BYTES_MAX: usize = 998;
 /// Why a job cannot be guarded, as the end of a sentence.
 pub(super) type Obstacle = &'static str;
 
-pub(super) fn is_comment(line: &str) -> bool {
+fn is_comment(line: &str) -> bool {
     line.trim_ascii_start().starts_with('#')
 }
 
@@ -61,11 +62,26 @@ pub(super) struct CronLine<'a> {
     schedule: Vec<&'a str>,
     pub user: &'a str,
     pub command: &'a str,
+    /// The crontab's text before this line, which sets the job's variables.
+    pub above: &'a str,
+}
+
+/// Returns each line of a crontab, with its job if it has one.
+pub(super) fn lines<'a>(
+    table: &'a str,
+    owner: Option<&'a str>,
+) -> impl Iterator<Item = (&'a str, Option<CronLine<'a>>)> {
+    let mut start = 0;
+    table.split_inclusive('\n').map(move |line| {
+        let above = &table[..start];
+        start += line.len();
+        (line, CronLine::parse(line, owner).map(|job| CronLine { above, ..job }))
+    })
 }
 
 impl<'a> CronLine<'a> {
     /// `owner` is the user of a personal crontab. In any other, each line names its user.
-    pub(super) fn parse(line: &'a str, owner: Option<&'a str>) -> Option<Self> {
+    fn parse(line: &'a str, owner: Option<&'a str>) -> Option<Self> {
         let mut rest = line.trim_ascii_start();
         let fields = match rest.chars().next()? {
             '@' => 1,
@@ -84,11 +100,13 @@ impl<'a> CronLine<'a> {
             schedule,
             user,
             command: rest,
+            above: "",
         })
     }
 
-    /// Returns the line with a guard. `shell` is the crontab's `SHELL` at this line.
-    pub(super) fn guarded(&self, shell: &str) -> Result<String, Obstacle> {
+    /// Returns the line with a guard.
+    pub(super) fn guarded(&self) -> Result<String, Obstacle> {
+        let shell = values(self.above, "SHELL").last().unwrap_or("/bin/sh");
         let command = format!("{SHELL_GUARD}; {}", self.command);
         if self.schedule == ["@reboot"] {
             Err("no node is active when @reboot jobs start")
@@ -113,14 +131,45 @@ impl<'a> CronLine<'a> {
     }
 }
 
+pub(super) fn is_shell_script(text: &str) -> bool {
+    let first = text.lines().next().and_then(|line| line.strip_prefix("#!"));
+    let mut words = first.unwrap_or_default().split_ascii_whitespace();
+    words.find(|word| !word.ends_with("/env")).is_some_and(is_shell)
+}
+
 /// Returns a script of /etc/cron.daily or its like with a guard as its second line.
 pub(super) fn guard_script(text: &str) -> Result<String, Obstacle> {
     let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
-    let mut words = first.strip_prefix("#!").unwrap_or_default().split_ascii_whitespace();
-    match words.find(|word| !word.ends_with("/env")) {
-        Some(program) if is_shell(program) => Ok(format!("{first}\n{SHELL_GUARD}\n{rest}")),
-        _ => Err("it is not a shell script"),
+    match is_shell_script(text) {
+        true => Ok(format!("{first}\n{SHELL_GUARD}\n{rest}")),
+        false => Err("it is not a shell script"),
     }
+}
+
+/// Undoes `guard_script`, and leaves any guard that the operator has written.
+pub(super) fn unguard_script(text: &str) -> String {
+    text.replacen(&format!("\n{SHELL_GUARD}\n"), "\n", 1)
+}
+
+/// Returns shell code that has the variables, paths and commands of a service.
+pub(super) fn service_as_script(service: &str) -> String {
+    let mut settings = String::new();
+    let mut commands = String::new();
+    for line in service.replace("\\\n", " ").replace("%h", "$HOME").lines() {
+        let Some((name, value)) = line.split_once('=').filter(|_| !is_comment(line)) else {
+            continue;
+        };
+        let value = value.trim_ascii().trim_start_matches(['-', '+', '!', ':', '@']);
+        match name.trim_ascii() {
+            "Description" | "Documentation" => {}
+            "Environment" => settings += &format!("export {value}\n"),
+            "EnvironmentFile" => settings += &format!(". {value}\n"),
+            "WorkingDirectory" => settings += &format!("cd {value}\n"),
+            name if name.starts_with("Exec") => commands += &format!("{value}\n"),
+            _ => settings += &format!("_='{value}'\n"),
+        }
+    }
+    settings + &commands
 }
 
 /// Returns a service's file or drop-in with a guard before each of its commands.
@@ -135,11 +184,7 @@ pub(super) fn guard_service(text: &str) -> Result<String, Obstacle> {
     if outputs.any(|output| output.starts_with("truncate:")) {
         return Err("systemd would empty its output file on a standby too");
     }
-    if values(text, "SystemCallFilter")
-        .chain(values(text, "RestrictAddressFamilies"))
-        .count()
-        > 0
-    {
+    if values(text, "SystemCallFilter").any(|calls| !calls.starts_with('~') && !calls.contains("@system-service")) {
         return Err("its sandbox may keep the guard from running");
     }
     let mut guarded = String::new();
@@ -225,18 +270,32 @@ mod tests {
             let command = "cd /x && tar c . | gzip >'/y/$(date +\\%F)' %input\n";
             let line = format!("{start}{command}");
             let job = CronLine::parse(&line, owner).unwrap();
-            let guarded = job.guarded("/bin/bash").unwrap();
+            let guarded = job.guarded().unwrap();
             assert_eq!(guarded, format!("{start}{SHELL_GUARD}; {command}"));
             assert_eq!(unguard(&guarded), line);
             assert_eq!(job.user, "pbx");
             assert_eq!(CronLine::parse(&guarded, owner).unwrap().identity(), job.identity());
-            assert!(job.guarded("/usr/bin/python3").is_err());
+            let above = "SHELL=/usr/bin/python3\n";
+            assert!(CronLine { above, ..job }.guarded().is_err());
         }
         for line in ["@reboot root x".to_owned(), format!("@daily root {}", "x".repeat(990))] {
-            assert!(CronLine::parse(&line, None).unwrap().guarded("/bin/sh").is_err());
+            assert!(CronLine::parse(&line, None).unwrap().guarded().is_err());
         }
         for line in ["", "# 1 2 3 4 5 root x", "MAILTO=a b c d e f g", "1 2 3"] {
             assert!(CronLine::parse(line, None).is_none());
+        }
+    }
+
+    #[test]
+    fn a_guarded_shell_fails_if_the_role_is_unknown() {
+        for (code_of_guard, expected) in [(0, 7), (1, 0), (255, 254)] {
+            let guard = SHELL_GUARD.replace(
+                "/usr/bin/holdfast if-active --shell",
+                &format!("(exit {code_of_guard})"),
+            );
+            let mut shell = holdfast_system::program::unlimited("sh");
+            let ended = shell.args(["-c", &format!("{guard}; exit 7")]).status().unwrap();
+            assert_eq!(ended.code(), Some(expected));
         }
     }
 
