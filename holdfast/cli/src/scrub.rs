@@ -99,7 +99,7 @@ fn outcome(state: &State, damaged: &[String]) -> String {
     }
     if state.metadata_differ {
         text += "  The metadata (names, attributes, checksums) does not match its digest: it is corrupt, or another \
-             program changed it. `holdfast check` locates the difference, and `holdfast check --repair` repairs it.\n";
+             program changed it. If the other two replicas agree, this node is resynced automatically.\n";
     }
     text += "  Check the disk's health with `smartctl`: corruption often recurs.\n";
     text
@@ -134,7 +134,7 @@ mod tests {
         };
         let text = outcome(&tampered, &[]);
         assert!(
-            text.starts_with("different: ") && text.contains("check --repair"),
+            text.starts_with("different: ") && text.contains("resynced automatically"),
             "{text}"
         );
         let text = outcome(&state(2, 2), &[]);

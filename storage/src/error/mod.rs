@@ -16,7 +16,8 @@ pub enum StoreError {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     #[error(
-        "cannot open the metadata database in {path}; keep this store and see \"Resync a node\" in docs/operations.md"
+        "cannot open the metadata database in {path}; if its volume is full, make room. Otherwise keep this store and \
+         see \"Resync a node\" in docs/operations.md"
     )]
     Unopened {
         path: String,

@@ -78,7 +78,7 @@ impl Digest {
 }
 
 /// Returns the metadata change that deletes the stored digest. Use it before changing keys without updating the digest.
-pub(crate) fn forget() -> Change {
+pub fn forget() -> Change {
     Change::Delete(Bytes::from_static(KEY))
 }
 

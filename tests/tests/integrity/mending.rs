@@ -12,10 +12,9 @@ use crate::common::{
 };
 use bytes::Bytes;
 use holdfast_storage::data::{self, sums};
-use holdfast_storage::meta::key;
 use holdfast_storage::meta::record::{Inode, Xattrs};
 use holdfast_storage::meta::rocks::Rocks;
-use holdfast_storage::meta::{Change, Meta};
+use holdfast_storage::meta::{Change, Meta, digest, key};
 use holdfast_storage::types::{BLOCK, Ino};
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{CheckVerdict, Lab, LabOptions, Node, cluster_status};
@@ -423,6 +422,15 @@ fn change_store(lab: &Lab, node: &Node, change: impl FnOnce(&Rocks) -> Vec<Chang
     lab.wait_all_up_to_date(PATIENCE).unwrap();
 }
 
+/// Like `change_store`, but the node's digest follows the change, as it would after a software bug.
+fn diverge(lab: &Lab, node: &Node, change: impl FnOnce(&Rocks) -> Vec<Change>) {
+    change_store(lab, node, |meta| {
+        let mut changes = change(meta);
+        changes.push(digest::forget());
+        changes
+    });
+}
+
 /// Makes four differences that a software bug could cause: a changed byte with a matching checksum, a changed extended
 /// attribute, a changed mtime and a missing name.
 fn differences(meta: &Rocks, store: &Path, ino: Ino) -> Vec<Change> {
@@ -467,19 +475,9 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     made.within(PATIENCE).expect("ends").unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     let odd = lab.others(active.name())[0].clone();
-    change_store(&lab, &odd, |meta| differences(meta, &odd.dir().join("store"), ino));
+    diverge(&lab, &odd, |meta| differences(meta, &odd.dir().join("store"), ino));
 
     let active = ready(&lab);
-    // All nodes have applied the same entries, so their digests agree. Only a scrub, which reads the store, finds the
-    // change.
-    let (output, said) = holdfast(&active, &["check", "--quick"]);
-    assert!(output.status.success(), "{said}");
-    let (output, said) = holdfast(&odd, &["scrub"]);
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(
-        said.contains("different: ") && said.contains("holdfast check --repair"),
-        "{said}"
-    );
     // A difference between two replicas raises an alarm, even while the third node is connected but does not answer.
     let mute = lab.others(active.name())[1].clone();
     mute.signal_daemon("holdfast", Signal::STOP).unwrap();
@@ -714,8 +712,7 @@ fn a_divergent_replica_stays_known_across_a_restart() {
     let good = ready(&lab);
     with_file(&lab, &good, "file");
     let [wrong, wiped] = [0, 1].map(|at| lab.others(good.name())[at].clone());
-    change_store(&lab, &wrong, |_| vec![Change::Delete(key::dirent(Ino::ROOT, b"file"))]);
-    assert_eq!(holdfast(&wrong, &["scrub"]).0.status.code(), Some(1));
+    diverge(&lab, &wrong, |_| vec![Change::Delete(key::dirent(Ino::ROOT, b"file"))]);
     let recorded = wait_for("the record on the divergent node", PATIENCE, || {
         Ok(wrong.dir().join("store/trust").exists().then_some(()))
     });
@@ -735,7 +732,7 @@ fn a_divergent_replica_stays_known_across_a_restart() {
 
 /// An active node cannot be repaired, because its kernel and its PBX may have cached the wrong data.
 #[test]
-fn an_active_node_that_differs_is_mended_after_it_gave_the_role_away() {
+fn metadata_that_fails_its_digest_is_resynced_after_an_automatic_failover() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     with_file(&lab, &active, "file");
@@ -749,19 +746,22 @@ fn an_active_node_that_differs_is_mended_after_it_gave_the_role_away() {
         said.contains("it is active: run `holdfast switchover`") && !said.contains("  repaired"),
         "{said}"
     );
+    // All nodes have applied the same entries, so their digests agree. Only a scrub, which reads the store, finds the
+    // change.
+    let (output, said) = holdfast(&odd, &["check", "--quick"]);
+    assert!(output.status.success(), "{said}");
     let (output, said) = holdfast(&odd, &["scrub"]);
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    // A change makes the nodes compare their digests.
-    let path = odd.mnt().join("other");
-    start(move || File::create(path))
-        .within(PATIENCE)
-        .expect("ends")
-        .unwrap();
-    wait_notice(&odd, &format!("the replica of {} differs", odd.name()), true);
-    let active = lab.others(odd.name())[0].clone();
-    switch(&odd, &active);
-    let (output, said) = holdfast(&active, &["check", "--repair"]);
-    assert!(output.status.success() && said.contains("same now: "), "{said}");
+    assert!(
+        output.status.code() == Some(1) && said.contains("different: "),
+        "{said}"
+    );
+
+    let active = wait_other(&lab, &odd);
+    wait_logged(&odd, "holdfast", &["the resync is complete"]);
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    assert!(content(&active.mnt().join("file")) == bytes());
+    let (output, said) = holdfast(&odd, &["scrub"]);
+    assert!(output.status.success(), "{said}");
     wait_notice(&active, "[replicas-differ]", false);
     assert_same(&lab);
 }

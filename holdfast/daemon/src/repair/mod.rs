@@ -10,7 +10,7 @@ mod service;
 mod tasks;
 mod wire;
 
-pub(crate) use record::forget as forget_scrub;
+pub(crate) use record::after_resync as update_scrub_after_resync;
 pub(crate) use repairer::Repairer;
 pub(crate) use scrub::{Scrubber, follow as follow_scrub};
 pub(crate) use service::RepairService;

@@ -42,9 +42,16 @@ fn path(store: &Path) -> PathBuf {
     store.join("scrub.json")
 }
 
-/// Deletes the record, which makes the next scrub due at once. Call this when there is corruption to repair.
+/// Deletes the record if the resync has left corrupt blocks to repair, or has replaced metadata that the record calls
+/// corrupt. That makes the next scrub due at once.
+pub(in super::super) fn after_resync(store: &Path, damaged_blocks: u64) {
+    if damaged_blocks > 0 || Record::read(store).metadata_differ {
+        forget(store);
+    }
+}
+
 #[expect(clippy::disallowed_methods, reason = "it is in root's store")]
-pub(in super::super) fn forget(store: &Path) {
+fn forget(store: &Path) {
     if let Err(error) = std::fs::remove_file(path(store))
         && error.kind() != io::ErrorKind::NotFound
     {

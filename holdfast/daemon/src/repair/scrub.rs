@@ -117,6 +117,11 @@ impl Scrubber {
         self.state().message()
     }
 
+    /// Returns true if the current or last scrub has found metadata that does not match its digest or cannot be decoded.
+    pub(super) fn has_found_corrupt_metadata(&self) -> bool {
+        self.state().record.metadata_differ
+    }
+
     /// Requests a scrub and streams its progress, until it has finished or failed, or the caller has disconnected.
     pub(in super::super) async fn run_now(
         &self,
@@ -272,7 +277,7 @@ async fn run_to_end(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
             unreadable,
         } = step?;
         if !unreadable.is_empty() {
-            tracing::error!(inodes = ?unreadable, "the attributes of these inodes are corrupt; run `holdfast check --repair`");
+            tracing::error!(inodes = ?unreadable, "the attributes of these inodes are corrupt");
         }
         let suspected: Vec<(Ino, u64)> = suspects.into_iter().chain(damaged).collect();
         let mut repaired = repairer.repair(&suspected).await;

@@ -6,6 +6,7 @@ use crate::sync::lock;
 use holdfast_replicator::integrity::compare_digests;
 use holdfast_replicator::integrity::{Damage, Environment as _, verify_with_peers, watch_unverified};
 use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_storage::meta::Meta as _;
 use holdfast_storage::types::BLOCK;
 use holdfast_storage::types::LogIndex;
 use std::sync::Arc;
@@ -64,6 +65,12 @@ async fn repair_in_rounds(repairer: &Repairer) {
             .begin_round(local.handle.store().take_rotten());
         let repaired = repairer.repair(&blocks).await;
         repairer.integrity.damage().end_round(&repaired);
+        // This leads to a resync. The other two replicas must agree first, or a fault that all three have in common
+        // would take all of them out of service.
+        if repairer.scrubber.has_found_corrupt_metadata() && repairer.distrust().divergent == Some(local.id()) {
+            let why = "it has failed a scrub, and differs from both other replicas";
+            local.handle.store().meta.note_corruption(why);
+        }
     }
 }
 

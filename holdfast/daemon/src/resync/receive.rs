@@ -3,7 +3,7 @@
 use super::control::ReceiverControl;
 use crate::live::Live;
 use crate::peers::Client;
-use crate::repair::forget_scrub;
+use crate::repair::update_scrub_after_resync;
 use crate::stop::Stop;
 use crate::{STOP_WITHIN, listen, notify};
 use anyhow::Context as _;
@@ -202,10 +202,8 @@ fn resync(
         event = answer.unwrap_or_else(Event::Failed);
     };
     let counts = store.target.counts;
+    update_scrub_after_resync(&options.store, counts.damaged);
     store.finish(joint).context("finishing the resync")?;
-    if counts.damaged > 0 {
-        forget_scrub(&options.store);
-    }
     tracing::info!(
         changed_keys = counts.changed,
         bytes = counts.bytes,
