@@ -126,6 +126,8 @@ fn an_append_only_repository_gets_no_twins_and_no_partial_backup_is_restored_fro
 fn a_restore_takes_the_last_backup_whole_whatever_the_clock_and_the_pbxs_user_have_done() {
     let site = Site::new();
     let on_mount = |script: &str| sh(&site.active, &site.active.mnt(), script);
+    // restic cannot list this name, which is not UTF-8.
+    on_mount(r"mkdir $(printf 'lat\351')");
     site.run("holdfast backup run -- --time \"$(date -d '30 days' '+%F %T')\"");
     on_mount(
         "echo new >table; mkdir -p pbx/recordings/day; setfacl -m u:33:rx,d:u:33:rx . pbx/recordings; cd pbx/recordings/day

@@ -387,7 +387,7 @@ catalog! {
     }
     RestoreUnfinished, RESTORE_UNFINISHED = "restore-unfinished", Data, Alarm {
         text: "A restore is running or was [interrupted](backup.md#an-interrupted-restore). No node starts the PBX.",
-        advice: "The active node completes it. If it cannot, run `holdfast backup restore` there.",
+        advice: "The active node completes it. If it cannot, run `holdfast backup restore` there, with `--repository` and `--password-file` if that node has no backup set up.",
     }
     RestoreFilesKept, RESTORE_FILES_KEPT = "restore-files-kept", Data, Info {
         text: "The files that a restore has [set aside](backup.md#what-is-kept) still take space. No backup has them.",

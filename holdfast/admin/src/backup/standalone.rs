@@ -193,6 +193,10 @@ impl Standalone<'_> {
                 Some(_) => {}
             }
         })?;
+        // restic lists a name that is not UTF-8 with replacement characters, so no file has the listed name.
+        found
+            .essential
+            .retain(|path| !path.to_string_lossy().contains(char::REPLACEMENT_CHARACTER));
         // If there is nothing but recordings, one download takes them all.
         if !found.has_other_files {
             found.recordings = Vec::new();

@@ -32,13 +32,12 @@ impl SavedClasses {
         Self(by_hand.map(|given| (given.path.clone(), given.class.clone())).collect())
     }
 
-    /// Keeps the classes of the directories that a restore with this selection changes.
-    pub(crate) fn selected(mut self, selection: &Selection) -> Self {
+    /// Keeps the classes of the directories that a restore with this selection changes, or creates as their parents.
+    pub(crate) fn selected(mut self, selection: &Selection, mount: &RootedPath) -> Self {
         self.0.retain(|path, _| {
             unescape(path).is_some_and(|path| {
-                !path.starts_with(SET_ASIDE)
-                    && selection.is_included(&path)
-                    && selection.extent(&path) != Extent::Nothing
+                let is_restored = selection.is_included(&path) || mount.join(&path).metadata().is_err();
+                !path.starts_with(SET_ASIDE) && is_restored && selection.extent(&path) != Extent::Nothing
             })
         });
         self
@@ -112,5 +111,22 @@ impl SavedClasses {
             set(mount.join(path)).with_context(|| format!("giving ./{shown} the class {class}"))?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_parent_gets_its_class_only_if_the_restore_creates_it() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::create_dir(directory.path().join("calls")).unwrap();
+        let mount = RootedPath::open_root(directory.path()).unwrap();
+        let paths = ["", "calls", "calls/prompts", "calls/prompts/en/old", "other"];
+        let saved = SavedClasses(paths.map(|path| (path.to_owned(), "default".to_owned())).into());
+        let selection = Selection::new(directory.path(), &["calls/prompts/en".into()], &[]).unwrap();
+        let kept = Vec::from_iter(saved.selected(&selection, &mount).0.into_keys());
+        assert_eq!(kept, ["calls/prompts", "calls/prompts/en/old"]);
     }
 }

@@ -146,27 +146,31 @@ impl Restore {
         };
         restore.run(&screen.context(restore::NAME, &self.target, flags)?)?;
         if !self.dry_run {
-            self.offer_archive();
+            self.offer_archive()?;
         }
         Ok(())
     }
 
     /// Offers to take the archive over from a lost cluster. That has a confirmation of its own, because the rehearsal of
     /// a restore must leave the archive to the real cluster.
-    fn offer_archive(&self) {
+    fn offer_archive(&self) -> Result<()> {
         // The answers of a script are meant for the other questions.
         let consent = match (self.take_over_archive, !self.yes && question::is_at_terminal()) {
             (true, _) => Consent::Given,
             (false, true) => Consent::Ask,
             (false, false) => Consent::Withheld,
         };
-        // The restore has succeeded, and status reports an archive that this cluster cannot use.
-        if let Err(error) = take_over::offer(&self.target, consent) {
-            complain(&printable(&format!(
-                "The files are restored, but the archive's owner cannot be checked or changed: {error:#}. If this cluster \
-                 replaces another, run `holdfast recordings take-over`."
-            )));
+        let offered = take_over::offer(&self.target, consent).context(
+            "the files are restored, but the archive's owner cannot be checked or changed. If this cluster replaces \
+             another, run `holdfast recordings take-over`",
+        );
+        match offered {
+            // Nobody has asked for a takeover, and status reports an archive that this cluster cannot use.
+            Err(error) if !self.take_over_archive => complain(&printable(&format!("Note: {error:#}"))),
+            Err(error) => return Err(error),
+            Ok(_) => {}
         }
+        Ok(())
     }
 
     /// Picks a backup from `listed`, which is ordered oldest first. `wanted` is `latest`, the name of a kept backup, or
