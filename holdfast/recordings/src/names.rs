@@ -76,10 +76,12 @@ pub(crate) fn candidates(path: &[u8], hash: &Hash) -> Vec<String> {
 
 /// Percent-encodes what an object's name cannot contain, and shortens a long name.
 fn encode(name: &[u8]) -> String {
+    // MinIO trims a component before it refuses `.` and `..`.
+    let is_dots = matches!(String::from_utf8_lossy(name).trim(), "." | "..");
     let mut encoded = String::new();
     for chunk in name.utf8_chunks() {
         for c in chunk.valid().chars() {
-            if c.is_control() || "%#\\".contains(c) {
+            if is_dots || c.is_control() || "%#\\".contains(c) {
                 push_percent_encoded(&mut encoded, c.encode_utf8(&mut [0; 4]).as_bytes());
             } else {
                 encoded.push(c);
@@ -120,6 +122,7 @@ mod tests {
         for name in &candidates(b"a/\xff%.wav", &hash)[..2] {
             assert_eq!(path_of(name, &hash).unwrap(), b"a/\xff%.wav"[..]);
         }
+        assert_eq!(candidates(b".. /a", &hash)[0], "%2E%2E%20/a");
         assert_eq!(path_of("%2E%2E/a", &hash), None);
         let long = |last: u8| candidates(&["ä".repeat(127).as_bytes(), &[last]].concat(), &hash);
         assert_ne!(long(b'1'), long(b'2'));

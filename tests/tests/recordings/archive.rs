@@ -247,6 +247,19 @@ impl Drop for Minio<'_> {
 
 /// Starts a lab and a MinIO server with a versioned bucket. `test` gets the `[archive]` settings for that bucket.
 fn with_minio(test: impl FnOnce(&Lab, &str, &mut Minio<'_>)) {
+    with_unversioned_minio(|lab, keys, store| {
+        enable_versioning(store);
+        test(lab, keys, store);
+    });
+}
+
+fn enable_versioning(store: &Minio<'_>) {
+    let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    let paths = ["calls?versioning=".to_owned()];
+    store.curl(&["--request", "PUT", "--data", versioning], paths).unwrap();
+}
+
+fn with_unversioned_minio(test: impl FnOnce(&Lab, &str, &mut Minio<'_>)) {
     let path = std::env::var_os("PATH").unwrap();
     let mut candidates = std::env::split_paths(&path).map(|directory| directory.join("minio"));
     let Some(program) = candidates.find(|program| program.is_file()) else {
@@ -261,9 +274,6 @@ fn with_minio(test: impl FnOnce(&Lab, &str, &mut Minio<'_>)) {
     };
     store.start();
     store.curl(&["--request", "PUT"], ["calls".to_owned()]).unwrap();
-    let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
-    let paths = ["calls?versioning=".to_owned()];
-    store.curl(&["--request", "PUT", "--data", versioning], paths).unwrap();
     let credentials = root.path().join("credentials");
     let file = fs::File::options()
         .create_new(true)
@@ -292,6 +302,22 @@ fn five_hundred_recordings_reach_an_s3_server_through_a_failover_and_an_outage()
             "a version is left"
         );
         assert!(run(&active, &["reindex"], Path::new("")).contains("Added 0"));
+    });
+}
+
+#[test]
+fn a_purge_leaves_no_version_of_an_object_from_before_versioning() {
+    with_unversioned_minio(|lab, keys, store| {
+        let active = ready(lab);
+        directory_of("recordings", &active.mnt());
+        configure(&active, keys);
+        record(&active, 1..4);
+        wait_archived(&active, 3);
+        run(&active, &["purge", "--yes"], &calls(&active).join(name(1)));
+        enable_versioning(store);
+        run(&active, &["purge", "--yes"], &calls(&active).join(name(2)));
+        let left = Vec::from_iter(store.objects().into_iter().map(|(name, _)| name));
+        assert_eq!(left, [name(3)]);
     });
 }
 

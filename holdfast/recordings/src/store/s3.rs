@@ -231,6 +231,22 @@ impl Bucket {
         }
     }
 
+    /// Deletes an object for which the server names no version. MinIO names none for an object from before versioning
+    /// was enabled, and a plain DELETE would only hide that. Other servers refuse or ignore the version "null".
+    async fn delete_without_version(&self, name: &str, path: &Path) -> Result<()> {
+        let null = [("versionId", "null")];
+        let by_version = self.request(Method::DELETE, path, &null).await;
+        let left = self.get(name, true).await?;
+        if left.is_none_or(|left| left.meta.version.is_some()) {
+            return Ok(());
+        }
+        call(0, self.store.delete(path)).await?;
+        match by_version {
+            Err(refusal) if self.request(Method::HEAD, path, &null).await.is_ok() => Err(refusal),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns one page of the names below a directory, and the token for the next page.
     ///
     /// The library's own listing fails at a key that is not a valid path, such as `a//b`. Holdfast writes no such key,
@@ -320,7 +336,7 @@ impl Store for Bucket {
                     ));
                 }
                 (_, Some(version)) => drop(self.request(Method::DELETE, &path, &[("versionId", version)]).await?),
-                (_, None) => call(0, self.store.delete(&path)).await?,
+                (_, None) => self.delete_without_version(name, &path).await?,
             }
             deleted = Some((label, version));
         }
