@@ -27,6 +27,8 @@ pub struct Link {
     pub is_bridge: bool,
     /// It is a veth or tap interface, such as those that lead to containers and virtual machines.
     pub is_virtual: bool,
+    /// The MAC address of a network card, or of a container's veth interface. Other kinds of interface have `None`.
+    pub mac_address: Option<[u8; 6]>,
     /// It is up and has a carrier.
     pub has_link: bool,
     pub addresses: Vec<IpAddr>,
@@ -50,9 +52,13 @@ impl Link {
             ..Self::default()
         };
         let mut is_in_vrf = false;
+        let mut is_card = !message.header.flags.contains(LinkFlags::Loopback);
         for attribute in &message.attributes {
             match attribute {
                 LinkAttribute::IfName(name) => link.name.clone_from(name),
+                // A bond changes the address of its ports, so the permanent one wins.
+                LinkAttribute::PermAddress(address) => link.mac_address = address[..].try_into().ok(),
+                LinkAttribute::Address(address) => link.mac_address = link.mac_address.or(address[..].try_into().ok()),
                 LinkAttribute::Controller(index) => link.controller = Some(*index),
                 LinkAttribute::PropList(properties) => {
                     link.alternative_names
@@ -63,6 +69,8 @@ impl Link {
                 }
                 LinkAttribute::LinkInfo(infos) => {
                     is_in_vrf = infos.contains(&LinkInfo::PortKind(InfoPortKind::Vrf));
+                    is_card =
+                        (infos.iter()).all(|info| !matches!(info, LinkInfo::Kind(kind) if *kind != InfoKind::Veth));
                     link.is_bridge_port = infos.contains(&LinkInfo::PortKind(InfoPortKind::Bridge));
                     link.is_bridge = infos.contains(&LinkInfo::Kind(InfoKind::Bridge));
                     link.is_virtual = infos.contains(&LinkInfo::Kind(InfoKind::Veth))
@@ -72,6 +80,7 @@ impl Link {
             }
         }
         link.controller = link.controller.filter(|_| !is_in_vrf);
+        link.mac_address = link.mac_address.filter(|_| is_card);
         link
     }
 }
@@ -141,6 +150,13 @@ pub fn list() -> io::Result<Vec<Link>> {
     joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
+/// Returns the MAC address of the first network card. A clone of a virtual machine has a new one.
+pub fn first_mac_address(links: &[Link]) -> Option<String> {
+    let cards = links.iter().filter(|link| link.mac_address.is_some());
+    let first = cards.min_by_key(|link| (link.is_virtual, &link.name))?;
+    Some(first.mac_address?.map(|byte| format!("{byte:02x}")).join(":"))
+}
+
 /// The interface that carries the addresses of a link: the link itself, or its bridge or bond.
 pub struct Carrier<'a> {
     pub link: &'a Link,
@@ -180,6 +196,25 @@ pub fn choose<'a>(links: &'a [Link], name: Option<&str>, is_neighbour: impl Fn(I
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_is_known_by_its_first_card_and_not_by_the_interfaces_of_its_containers() {
+        let link = |name: &str, is_virtual, last: Option<u8>| Link {
+            name: name.to_owned(),
+            is_virtual,
+            mac_address: last.map(|last| [2, 0, 0, 0, 0, last]),
+            ..Link::default()
+        };
+        let links = [
+            link("bond0", false, None),
+            link("cali1", true, Some(1)),
+            link("ens4", false, Some(2)),
+            link("ens3", false, Some(0xab)),
+        ];
+        assert_eq!(first_mac_address(&links).unwrap(), "02:00:00:00:00:ab");
+        assert_eq!(first_mac_address(&links[..2]).unwrap(), "02:00:00:00:00:01");
+        assert_eq!(first_mac_address(&links[..1]), None);
+    }
 
     #[test]
     fn the_vip_belongs_on_the_bridge_of_a_port_and_on_an_interface_with_a_carrier() {

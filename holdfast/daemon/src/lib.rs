@@ -181,6 +181,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             live: live.clone(),
             handle: replica.handle.clone(),
             protocol,
+            mac_address: mac_address(),
             drills: 0.into(),
         });
         let ended = runtime.block_on(serve(&local, monitor.clone(), &replica, &stop_listener(&mut stop)?));
@@ -209,6 +210,17 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
         dropped = local.handle.dropped();
         drop(local);
         wait_until_store_is_released(&store)?;
+    }
+}
+
+fn mac_address() -> String {
+    use holdfast_system::interfaces;
+    match interfaces::list() {
+        Ok(links) => interfaces::first_mac_address(&links).unwrap_or_default(),
+        Err(error) => {
+            tracing::warn!(%error, "cannot list the network interfaces");
+            String::new()
+        }
     }
 }
 

@@ -29,6 +29,8 @@ pub(crate) struct LocalNode {
     pub(crate) handle: Handle,
     /// The version of the replication protocol that this daemon speaks.
     pub(crate) protocol: u32,
+    /// The MAC address of this server's first network card. It is empty if there is none.
+    pub(crate) mac_address: String,
     /// The number of drills that this node is conducting. A drill is a failover that `holdfast drill` causes as a test.
     pub(crate) drills: AtomicUsize,
 }

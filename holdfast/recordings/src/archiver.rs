@@ -207,7 +207,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                     self.has_failed.set(true);
                 }
                 let is_wanted = || session.work().is_renewal_wanted.swap(false, Ordering::Relaxed);
-                if is_owned && (is_wanted() || session.boottime() >= renewal_due) {
+                if is_owned && (is_wanted() || archive.has_new_server(session) || session.boottime() >= renewal_due) {
                     renewal_due = session.boottime() + RENEW_EVERY;
                     if let Err(error) = archive.renew_ownership(session).await {
                         tracing::warn!(%error, "cannot renew the ownership of the archive; retrying later");

@@ -3,8 +3,13 @@
 //! The archive names its *owner* in a small object, and each cluster has a record of its own for each archive. A
 //! cluster is the owner while the two agree. Any other cluster is a *guest*, which only reads.
 //!
-//! A copy of the owner's disks, such as a clone for a test, has the owner's record too. The owner therefore raises a
-//! *generation* periodically, first in its record and then in the archive. A copy falls behind, and is then a guest.
+//! A copy of the owner's disks, such as a clone for a test, has the owner's record too. Two things make it a guest:
+//!
+//! - The record lists the owner's servers by their MAC addresses, and a clone has none of them.
+//! - The owner raises a *generation* periodically, first in its record and then in the archive. Disks that are restored
+//!   with the same MAC addresses, as in an isolated network, are behind.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -26,15 +31,19 @@ struct Owner {
     /// A random value, which is new after each takeover.
     id: String,
     generation: u64,
+    /// The MAC addresses of all servers that the owner has had.
+    #[serde(default)]
+    servers: BTreeSet<String>,
     /// The server that has written this, and when. They help an operator to recognize the owner.
     host: String,
     unix_ms: u64,
 }
 
 impl Owner {
-    fn new() -> Self {
+    fn new(volume: &impl Volume) -> Self {
         Self {
             id: format!("{:032x}", rand::random::<u128>()),
+            servers: volume.servers(),
             ..Self::default()
         }
     }
@@ -64,6 +73,15 @@ impl Owner {
             return true;
         }
         !self.is_guest() && self.id == found.id && found.generation <= self.generation
+    }
+
+    /// True if this record is on a clone. One server in common is enough, because servers are replaced one at a time.
+    fn is_cloned(&self, servers: &BTreeSet<String>) -> bool {
+        #[cfg(test)]
+        if crate::model::Mutation::IgnoreTheServers.is_on() {
+            return false;
+        }
+        !self.servers.is_empty() && !servers.is_empty() && self.servers.is_disjoint(servers)
     }
 
     fn describe(&self) -> String {
@@ -127,6 +145,9 @@ impl Archive {
             found = self.read_owner().await?;
         }
         match (self.own_record(volume)?, found.unwrap_or_default()) {
+            (Some(own), found) if own.matches(&found) && own.is_cloned(&volume.servers()) => Err(Error::NotOwner(
+                format!("{}, and whose servers have other MAC addresses", found.describe()),
+            )),
             (Some(own), found) if own.matches(&found) => Ok(found.generation),
             (_, found) => Err(Error::NotOwner(found.describe())),
         }
@@ -147,7 +168,7 @@ impl Archive {
         let own = {
             let _editing = volume.edit();
             let own = self.own_record(volume)?.filter(|own| !own.is_guest());
-            let own = own.unwrap_or_else(Owner::new);
+            let own = own.unwrap_or_else(|| Owner::new(volume));
             self.store_record(volume, &own)?;
             own
         };
@@ -158,13 +179,18 @@ impl Archive {
         }
     }
 
-    /// Raises the generation, which makes every earlier copy of this cluster a guest.
+    /// Returns true if the cluster has a server that the next renewal must record.
+    pub(crate) fn has_new_server(&self, volume: &impl Volume) -> bool {
+        let own = self.own_record(volume).ok().flatten();
+        own.is_some_and(|own| !volume.servers().is_subset(&own.servers))
+    }
+
+    /// Records new servers and raises the generation, which makes every earlier copy of this cluster a guest.
     pub(crate) async fn renew_ownership(&self, volume: &impl Volume) -> Result<()> {
         let generation = self.own_generation(volume).await? + 1;
-        let own = Owner {
-            generation,
-            ..self.own_record(volume)?.ok_or(Error::Changed)?
-        };
+        let mut own = self.own_record(volume)?.ok_or(Error::Changed)?;
+        own.generation = generation;
+        own.servers.extend(volume.servers());
         self.store_record(volume, &own)?;
         volume.sync()?;
         self.write_owner(volume, own, Mode::Replace).await
@@ -179,7 +205,7 @@ impl Archive {
         if self.is_owned(volume).await? {
             return Ok(());
         }
-        let own = Owner::new();
+        let own = Owner::new(volume);
         self.write_owner(volume, own.clone(), Mode::Replace).await?;
 
         let learn = async |listed: Result<Listed>| {
@@ -191,7 +217,13 @@ impl Archive {
         // If an entry cannot be read, the archive does not count as indexed, and nothing is deleted from it.
         self.read_index(volume, pause).await?;
 
-        volume.commit(None, vec![(hold::foreign_key(), Some(Bytes::new()))])?;
+        // The operator of a guest was not shown what `archive.keep_for` deletes of the former owner's recordings.
+        let editing = volume.edit();
+        volume.commit(
+            None,
+            vec![(hold::foreign_key(), Some(Bytes::new())), policy::withdrawal()],
+        )?;
+        drop(editing);
         self.store_record(volume, &own)?;
         volume.sync()?;
         volume.note_moved_copies();

@@ -18,7 +18,7 @@ use prost::Message as _;
 
 use crate::catalog::{self, Listed, put};
 use crate::prompts::Prompts;
-use crate::{Error, Result, Volume, archive, names};
+use crate::{Change, Error, Result, Volume, archive, names};
 
 const POLICY: Bytes = Bytes::from_static(b"mrec/policy");
 const HOLDS_LOST: Bytes = Bytes::from_static(b"mrec/holds-lost");
@@ -94,12 +94,17 @@ pub fn confirm(volume: &impl Volume, shown: &ExpiryPolicy) -> Result<()> {
     volume.sync()
 }
 
+/// Returns the change that withdraws the confirmation.
+pub(crate) fn withdrawal() -> Change {
+    (POLICY, None)
+}
+
 /// Withdraws the confirmation, because a restore could not bring back the legal holds. Nothing expires until the
 /// operator confirms again.
 #[doc(hidden)]
 pub fn note_lost_holds(volume: &impl Volume) -> Result<()> {
     let _editing = volume.edit();
-    volume.commit(None, vec![(POLICY, None), (HOLDS_LOST, Some(Bytes::new()))])
+    volume.commit(None, vec![withdrawal(), (HOLDS_LOST, Some(Bytes::new()))])
 }
 
 /// Returns true from `note_lost_holds` until the next confirmation.
@@ -124,7 +129,7 @@ impl Timekeeper {
         let _editing = volume.edit();
         let (stored, wanted) = match (confirmed(volume)?, wanted) {
             (None, None) => return Ok(Permit::Off),
-            (Some(_), None) => return volume.commit(None, vec![(POLICY, None)]).map(|()| Permit::Off),
+            (Some(_), None) => return volume.commit(None, vec![withdrawal()]).map(|()| Permit::Off),
             (None, Some(_)) => return Ok(Permit::Unconfirmed),
             (Some(stored), Some(wanted)) => (stored, wanted),
         };

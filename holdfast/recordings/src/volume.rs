@@ -58,6 +58,9 @@ pub trait Volume {
     fn horizon_unix_ms(&self, period_ms: u64) -> u64 {
         (self.unix_ms() + 1).saturating_sub(period_ms)
     }
+    /// Returns the MAC addresses of the cluster's servers, as far as they are known. Only the disks are copied into a
+    /// clone, so this tells the two apart.
+    fn servers(&self) -> BTreeSet<String>;
     /// Takes the lock for changing records. The caller holds it from reading a record until its change is committed.
     fn edit(&self) -> MutexGuard<'_, ()>;
     fn get(&self, key: &Bytes) -> Result<Option<Bytes>>;

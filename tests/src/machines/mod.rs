@@ -273,9 +273,10 @@ impl Machines {
     fn plug(&self, number: usize) -> Result<()> {
         let (machine, port) = (&self.machines[number], format!("port{number}"));
         let init = machine.init()?.to_string();
-        self.switch(&[
-            "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &init,
-        ])?;
+        // Like a real server, a machine keeps its MAC address when it boots again.
+        let mac_address = format!("02:48:46:ff:00:0{number}");
+        let peer = ["peer", "name", "eth0", "address", &mac_address, "netns", &init];
+        self.switch(&[&["link", "add", &port, "type", "veth"], &peer[..]].concat())?;
         if self.gateway(number) == self.gateway(0) {
             self.switch(&["link", "set", &port, "master", "br0", "up"])?;
         } else {

@@ -58,6 +58,44 @@ fn a_second_cluster_only_reads_an_archive_until_it_takes_it_over() {
     wait_until("the end of the problem", || !status(&guest).contains("archive-failing"));
 }
 
+#[test]
+fn a_fresh_clone_of_the_owner_deletes_nothing() {
+    let root = tempfile::tempdir().unwrap();
+    let lab = lab(options().set("archive.url", root.path().to_str().unwrap()));
+    let original = ready(&lab);
+    directory_of("recordings", &original.mnt());
+    record(&original, 1..2);
+    wait_archived(&original, 1);
+    let object = root.path().join("recordings").join(name(1));
+    let start_with = |mac_address: &dyn Fn(&str) -> String| {
+        lab.nodes().iter().for_each(|node| node.kill().unwrap());
+        for node in lab.nodes() {
+            let words = ["ip", "link", "set", "eth0", "address", &mac_address(node.name())];
+            assert!(node.exec_within(&words, seconds(10)).unwrap().status.success());
+        }
+        lab.nodes().iter().for_each(|node| drop(node.start().unwrap()));
+        ready(&lab)
+    };
+
+    // The clone has the same disks, and starts while the original is switched off.
+    let clone = start_with(&|node| format!("02:00:00:00:0c:0{}", &node[1..]));
+    assert!(
+        !try_run(&clone, &["purge", "--yes"], &calls(&clone).join(name(1)))
+            .status
+            .success()
+    );
+    wait_problem(&clone, "archive-failing", &["other MAC addresses", "take-over"]);
+    assert!(content(&object) == recording(1));
+
+    let original = start_with(&|node| lab.id().hardware_text(node));
+    wait_until("the owner's purge", || {
+        try_run(&original, &["purge", "--yes"], &calls(&original).join(name(1)))
+            .status
+            .success()
+    });
+    assert!(!object.exists());
+}
+
 fn wait_archived_copies(node: &holdfast_tests::lab::Node, count: usize) {
     wait_until("the archive's index", || {
         listed(node, &calls(node), "recordings").len() == count

@@ -15,7 +15,7 @@ pub use header::Outcome;
 pub use inventory::{Births, File, Walk, describe_copy, version_id};
 pub use upkeep::Upkeep;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -32,12 +32,15 @@ use super::{RecordingRules, Recordings, lock};
 
 /// Returns the settings that are in effect now.
 pub type ReadSettings = Arc<dyn Fn() -> Settings + Send + Sync>;
+/// Returns what `Volume::servers` does.
+pub type ListServers = Box<dyn Fn() -> BTreeSet<String> + Send + Sync>;
 
 /// The state of one period as the active node.
 pub struct Session {
     files: Arc<Recordings>,
     handle: Handle,
     settings: ReadSettings,
+    servers: ListServers,
     /// The failover or switchover with which this period began.
     takeover: Interruption,
     /// When this period began, on `CLOCK_BOOTTIME`.
@@ -54,11 +57,18 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new(files: Arc<Recordings>, handle: Handle, settings: ReadSettings, takeover: Interruption) -> Self {
+    pub fn new(
+        files: Arc<Recordings>,
+        handle: Handle,
+        settings: ReadSettings,
+        servers: ListServers,
+        takeover: Interruption,
+    ) -> Self {
         Self {
             files,
             handle,
             settings,
+            servers,
             takeover,
             began_ms: boottime_ms(),
             unscanned_below: AtomicU64::new(u64::MAX),

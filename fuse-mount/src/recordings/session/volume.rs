@@ -173,6 +173,10 @@ impl Volume for Session {
         lock(&self.clock).horizon_unix_ms(period_ms).min(by_wall_clock)
     }
 
+    fn servers(&self) -> BTreeSet<String> {
+        (self.servers)()
+    }
+
     fn edit(&self) -> MutexGuard<'_, ()> {
         lock(&self.editing)
     }

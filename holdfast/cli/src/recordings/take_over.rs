@@ -36,7 +36,7 @@ impl TakeOver {
     pub(super) fn run(&self) -> Result<()> {
         let consent = if self.yes { Consent::Given } else { Consent::Ask };
         ensure!(offer(&self.target, consent)?, "the takeover was not confirmed");
-        Ok(say("No other cluster owns the archive.")?)
+        Ok(say("No other cluster owns the archive now.")?)
     }
 }
 
@@ -55,6 +55,9 @@ pub(crate) fn offer(target: &Target, consent: Consent) -> Result<bool> {
     if is_confirmed {
         say("Taking the archive over, and reading its legal holds.")?;
         request(target, TakeOverRequest { dry_run: false })?;
+        say(
+            "If `archive.keep_for` is set, nothing expires until you confirm it with `holdfast recordings retention`.",
+        )?;
     } else {
         say("This cluster only reads the archive, until you run `holdfast recordings take-over`.")?;
     }

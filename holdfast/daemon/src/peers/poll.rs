@@ -1,6 +1,6 @@
 //! Asks each peer for its status once a second, and sooner when a part of the daemon needs a fresh answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -76,6 +76,14 @@ impl Peers {
         let state = self.state();
         let known = state.peers.get(peer).filter(|_| !state.silent.contains_key(peer));
         known.map(|heard| heard.status.clone())
+    }
+
+    /// Returns the MAC addresses of this server and of the peers that have answered since the daemon started.
+    pub(crate) fn mac_addresses(&self) -> BTreeSet<String> {
+        let state = self.state();
+        let of_peers = state.peers.values().map(|heard| &heard.status.mac_address);
+        let all = of_peers.chain([&self.local.mac_address]);
+        all.filter(|address| !address.is_empty()).cloned().collect()
     }
 
     /// Returns true if the peer's last status came from a release without the register, which stores the operator's

@@ -130,10 +130,12 @@ impl Sessions {
             from: failover.map(|failover| failover.from).unwrap_or_default(),
             to: self.node_name.clone(),
         };
+        let peers = Arc::clone(&self.retention_inputs.peers);
         let session = Arc::new(Session::new(
             files,
             self.handle.clone(),
             Arc::clone(&self.settings),
+            Box::new(move || peers.mac_addresses()),
             takeover,
         ));
         let running = Running {

@@ -146,6 +146,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         store_total_bytes: space.total,
         logs_floor_bytes: view.logs_floor,
         resident_bytes: resident_bytes(),
+        mac_address: sources.local.mac_address.clone(),
         unix_ms: unix_ms(),
         guards_restores: true,
         marks_orders: true,

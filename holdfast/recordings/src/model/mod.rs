@@ -55,6 +55,7 @@ pub(crate) enum Mutation {
     RepeatEndsTheNextReason,
     IgnoreTheOwner,
     TrustACopiedRecord,
+    IgnoreTheServers,
     TakeOverWithOldHolds,
 }
 

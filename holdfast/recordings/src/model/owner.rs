@@ -13,7 +13,7 @@ use super::world::{Node, Object, PERIOD_MS, World};
 use super::{MUTATION, Mutation, SEEDS, now, prompts};
 use crate::owner::OWNER;
 use crate::purge::{Choice, Purge};
-use crate::{Result, Volume as _};
+use crate::{Result, Volume as _, policy};
 
 const CLUSTERS: usize = 3;
 const STEPS: usize = 120;
@@ -26,6 +26,8 @@ struct Sites {
     owner: usize,
     /// The contents that any cluster has put under a legal hold.
     held: BTreeSet<Bytes>,
+    /// The number of servers that have been added since the start.
+    new_servers: usize,
 }
 
 impl Sites {
@@ -42,6 +44,7 @@ impl Sites {
             archive: BTreeMap::new(),
             owner: 0,
             held: BTreeSet::new(),
+            new_servers: 0,
         };
         sites.run(0, |cluster| {
             cluster.without_faults(|archive| {
@@ -82,14 +85,50 @@ impl Sites {
         outcome
     }
 
-    /// Replaces a cluster with a copy of the owner's disks, which starts after the owner's next renewal.
-    fn copy_owner(&mut self, number: usize) {
+    fn new_server(&mut self) -> String {
+        self.new_servers += 1;
+        format!("new:{}", self.new_servers)
+    }
+
+    /// Replaces one of the owner's servers, which must not cost it the archive.
+    fn replace_server(&mut self) {
+        let server = self.new_server();
+        self.run(self.owner, |owner| {
+            owner.without_faults(|archive| {
+                let was_owner = now(archive.is_owned(owner)).unwrap();
+                owner.world().servers.rotate_left(1);
+                owner.world().servers[0] = server.clone();
+                assert_eq!(
+                    now(archive.is_owned(owner)).unwrap(),
+                    was_owner,
+                    "a new server changed the owner"
+                );
+                if was_owner && archive.has_new_server(owner) {
+                    now(archive.renew_ownership(owner)).unwrap();
+                }
+            });
+        });
+    }
+
+    /// Replaces a cluster with a copy of the owner's disks. A clone has new servers, and starts at once. Otherwise the
+    /// copy has the owner's MAC addresses, and starts after the owner's next renewal.
+    fn copy_owner(&mut self, number: usize, is_clone: bool) {
+        // The daemon claims an archive as soon as it has opened it.
+        self.run(self.owner, |owner| {
+            owner.without_faults(|archive| drop(now(archive.is_owned(owner))));
+        });
+        let new_servers = Vec::from_iter((0..3).map(|_| self.new_server()));
         let original = self.clusters[self.owner].0.borrow();
         let mut copy = self.clusters[number].world();
         copy.records = original.durable.clone();
         copy.durable = original.durable.clone();
         copy.nodes = original.nodes.clone();
         copy.versions = original.versions.clone();
+        if is_clone {
+            copy.servers = new_servers;
+            return;
+        }
+        copy.servers = original.servers.clone();
         drop((original, copy));
         for _ in 0..2 {
             self.run(self.owner, |owner| {
@@ -113,8 +152,9 @@ impl Sites {
 
         let before = (self.archive.clone(), self.clusters[number].world().files());
         match choice {
-            0..20 => return self.clusters[number].world().act(),
-            20..22 if number != self.owner => return self.copy_owner(number),
+            0..18 => return self.clusters[number].world().act(),
+            18..20 => return self.replace_server(),
+            20..22 if number != self.owner => return self.copy_owner(number, choice == 20),
             20..26 => {
                 let outcome = self.run(number, |cluster| {
                     now(cluster.attach()?.take_over(cluster, &async || {}))
@@ -206,10 +246,22 @@ fn an_archive_without_an_owner_goes_to_the_cluster_that_has_used_it() {
 }
 
 #[test]
+fn a_takeover_withdraws_the_confirmation_of_a_retention_period() {
+    Sites::new(1).run(1, |guest| {
+        guest.without_faults(|archive| {
+            policy::confirm(guest, &Default::default()).unwrap();
+            now(archive.take_over(guest, &async || {})).unwrap();
+            assert_eq!(policy::confirmed(guest).unwrap(), None);
+        });
+    });
+}
+
+#[test]
 fn a_mutation_of_the_ownership_is_found() {
     for (mutation, violation) in [
         (Mutation::IgnoreTheOwner, "rule 12"),
         (Mutation::TrustACopiedRecord, "rule 12"),
+        (Mutation::IgnoreTheServers, "rule 12"),
         (Mutation::TakeOverWithOldHolds, "rule 9"),
     ] {
         MUTATION.set(Some(mutation));

@@ -49,6 +49,10 @@ impl Volume for Cluster {
         world.now_ms.saturating_add_signed(world.clock_ahead_ms)
     }
 
+    fn servers(&self) -> BTreeSet<String> {
+        self.0.borrow().servers.iter().cloned().collect()
+    }
+
     fn edit(&self) -> MutexGuard<'_, ()> {
         self.1.try_lock().expect("the lock is not taken twice")
     }

@@ -52,6 +52,8 @@ pub(super) struct World {
     pub(super) now_ms: u64,
     /// By how much the wall clocks are wrong.
     pub(super) clock_ahead_ms: i64,
+    /// The MAC addresses of the servers.
+    pub(super) servers: Vec<String>,
     pub(super) parents: [Option<usize>; 5],
     names: [&'static str; 5],
     next_move: u64,
@@ -91,6 +93,7 @@ impl World {
             rng: StdRng::seed_from_u64(seed),
             now_ms: 1000,
             clock_ahead_ms: 0,
+            servers: (0..3).map(|node| format!("{seed}:{node}")).collect(),
             parents: [None, None, None, Some(0), Some(0)],
             names: DIRECTORIES,
             next_move: 0,
