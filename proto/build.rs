@@ -8,25 +8,6 @@ use protox::prost::Message as _;
 
 const EQ_AND_HASH: &str = "#[derive(Eq, Hash)]";
 
-/// The files that have a public module in src/lib.rs. Every other file gets a module in `internal`.
-const PUBLIC: [&str; 15] = [
-    "configure",
-    "connections",
-    "control",
-    "copy",
-    "diagnostics",
-    "events",
-    "failover",
-    "history",
-    "recordings",
-    "recovery",
-    "repair",
-    "setup",
-    "snapshot",
-    "software",
-    "stream",
-];
-
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let mut files = Vec::new();
@@ -37,15 +18,15 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     files.sort();
 
     let output = PathBuf::from(env::var("OUT_DIR")?);
-    let mut internal = String::new();
-    let names = files.iter().filter_map(|file| file.file_stem()?.to_str());
-    for name in names.filter(|name| !PUBLIC.contains(name)) {
+    let mut modules = String::new();
+    for name in files.iter().filter_map(|file| file.file_stem()?.to_str()) {
         writeln!(
-            internal,
-            "pub mod {name} {{ tonic::include_proto!(\"holdfast.{name}\"); }}"
+            modules,
+            "#[allow(clippy::all, unreachable_pub, unused_qualifications)] \
+             pub mod {name} {{ tonic::include_proto!(\"holdfast.{name}\"); }}"
         )?;
     }
-    fs::write(output.join("internal.rs"), internal)?;
+    fs::write(output.join("modules.rs"), modules)?;
 
     let descriptors = protox::compile(files, ["proto"])?;
     // For tests/interface.rs.

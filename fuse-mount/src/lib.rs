@@ -10,7 +10,6 @@ pub mod backend;
 mod cache;
 mod error;
 #[cfg(any(test, fuzzing))]
-#[doc(hidden)]
 pub mod fuzzing;
 mod lifecycle;
 mod linux;
@@ -27,6 +26,5 @@ pub use error::MountError;
 pub use lifecycle::mount::Mounted;
 pub use lifecycle::mount_point::{Occupant, occupant, unseal};
 pub use lifecycle::reach::Reach;
-#[doc(hidden)]
 pub use options::SharedClasses;
 pub use options::{ClassRule, Options};

@@ -12,7 +12,6 @@ pub struct Options {
     /// The directories that get a class when they are created.
     pub classes: Arc<[ClassRule]>,
     /// If present, these take the place of `classes`.
-    #[doc(hidden)]
     pub changing_classes: Option<SharedClasses>,
     /// The number of threads that may read from the store at once. A stalled disk blocks all of them.
     pub readers: usize,
@@ -42,7 +41,6 @@ impl Options {
 }
 
 /// Rules that the daemon can change while the file system is mounted.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct SharedClasses(Arc<RwLock<Arc<[ClassRule]>>>);
 

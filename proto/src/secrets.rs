@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::configure::{ApplyRequest, PrepareRequest};
 use crate::control::{Configuration, JoinToken, SharedFile};
-use crate::internal::joining::{Credentials, RedeemRequest};
+use crate::joining::{Credentials, RedeemRequest};
 use crate::setup::{BackupSettings, EnrolRequest, MigrateRequest};
 use crate::software::Entry;
 

@@ -41,7 +41,6 @@ impl UnitState {
 
 impl UnitStatus {
     /// The state of a newer release counts as unknown.
-    #[doc(hidden)]
     pub fn state(&self) -> UnitState {
         let known = UnitState::ALL.into_iter().find(|state| state.name() == self.state);
         known.unwrap_or(UnitState::Unknown)

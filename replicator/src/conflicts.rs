@@ -36,7 +36,6 @@ pub enum Conflict {
 impl<D: Disk, M: Meta> Local<'_, D, M> {
     /// Returns the conflicts that this node reports. `answers` returns whether a peer's status is available. A peer
     /// that answers reports its own stranded writes; otherwise this node reports them.
-    #[doc(hidden)]
     pub fn conflicts(&self, now_ms: u64, answers: impl Fn(NodeId) -> bool) -> Vec<Conflict> {
         let lineage = &self.shared.lineage;
         let mut found = Vec::new();

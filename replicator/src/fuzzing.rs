@@ -151,7 +151,7 @@ pub fn consensus(data: &[u8]) {
         }
         let output = core.output();
         for persist in output.persist {
-            core.persisted(persist.number);
+            core.release_held(persist.number);
         }
         for committed in output.committed {
             core.applied_to(committed.index);

@@ -18,17 +18,12 @@
 //! - [`read_only`]: opening a store without changing it.
 
 pub mod apply;
-#[doc(hidden)]
-pub mod compat;
 pub mod data;
 pub mod disk;
 pub mod error;
 #[cfg(any(test, fuzzing))]
-#[doc(hidden)]
 pub mod fuzzing;
 pub mod integrity;
-#[doc(hidden)]
-pub mod internal;
 pub mod log;
 pub mod meta;
 pub mod open;
@@ -41,8 +36,6 @@ pub mod store;
 pub mod types;
 pub mod zeros;
 
-#[doc(hidden)]
-pub use compat::paths::*;
 
 /// The store that the daemon uses, with the real disk and RocksDB.
 pub type RealStore = store::Store<disk::real::RealDisk, meta::rocks::Rocks>;

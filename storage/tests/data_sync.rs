@@ -2,7 +2,6 @@
 
 use holdfast_storage::data::DataFiles;
 use holdfast_storage::disk::Disk;
-use holdfast_storage::disk::aligned::AlignedBuf;
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::types::Ino;
 
@@ -14,9 +13,8 @@ fn what_is_left_of_many_changed_files_is_synced() {
         DataFiles::format(&disk).unwrap();
         disk.sync_dir("").unwrap();
         let data = DataFiles::new(disk.clone());
-        let mut scratch = AlignedBuf::default();
         for ino in 0..changed {
-            data.write(Ino(ino + 2), b"acknowledged", 0, &mut scratch).unwrap();
+            data.write_any(Ino(ino + 2), b"acknowledged", 0).unwrap();
         }
         for ino in 0..removed {
             data.remove(Ino(ino + 2)).unwrap();

@@ -1,7 +1,8 @@
 //! Tests the log on a real disk.
 
+use holdfast_storage::error::LogError;
 use holdfast_storage::disk::real::RealDisk;
-use holdfast_storage::log::{HardState, Log, LogEntry, LogError};
+use holdfast_storage::log::{HardState, Log, LogEntry};
 use holdfast_storage::types::{LogIndex, Term};
 
 const ID: [u8; 16] = [0x1d; 16];

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use holdfast_storage::data;
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow};
-use holdfast_storage::log::placement::Thresholds;
+use holdfast_storage::log::Thresholds;
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::digest;
 use holdfast_storage::meta::record::Inode;

@@ -7,7 +7,6 @@ use crate::store_copy::{Alive, life, pass};
 use bytes::Bytes;
 use holdfast_storage::disk::Disk as _;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::internal::begin_resync;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::meta::{Change, Meta};
 use holdfast_storage::resync::{Joint, Source, history};
@@ -44,7 +43,7 @@ fn repair(before: &[Step], missed: &[Step], kind: u8, crashes: &[u64], seed: u64
     let mut resync = || -> Result<Identity, StoreError> {
         let identity = Identity::read(&disk)?.expect("it is formatted");
         let (store, reserve) = (disk.clone(), Some(1 << 20));
-        let mut target = begin_resync(
+        let mut target = holdfast_storage::resync::Target::begin_keeping(
             store,
             meta.clone(),
             &identity,
@@ -105,7 +104,7 @@ fn the_committed_entries_are_known_after_the_ancestry_is_lost() {
     node.checkpoint().unwrap();
     let (committed, Node { disk, meta, .. }) = (node.logged(), node);
     meta.corrupt(Bytes::from_static(b"z")..Bytes::from_static(b"zz"));
-    let target = begin_resync(disk, meta, &identity(), true, None, 0, &mut |_, _| {}).unwrap();
+    let target = holdfast_storage::resync::Target::begin_keeping(disk, meta, &identity(), true, None, 0, &mut |_, _| {}).unwrap();
     assert_eq!(target.ancestry().unwrap().tip().unwrap().last, committed);
     // The checksums come from the data files, so no data has to be fetched.
     assert!(target.size().unwrap().bytes >= 64 * 4096);

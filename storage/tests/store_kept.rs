@@ -6,11 +6,11 @@ use crate::model::{at, ops};
 use crate::node::script::{Life, Step, borders, steps};
 use crate::node::{Node, identity, look};
 use crate::store_copy::{Alive, life, pass};
+use holdfast_storage::open::kept::Kept;
 use holdfast_storage::apply::Committed;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::internal::{Kept, begin_resync, kept_by, kept_during_redo};
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open::{self, recover};
 use holdfast_storage::plan::op::Op;
@@ -47,7 +47,7 @@ impl Stopped {
 
     fn begin(&self, reserve: Option<u64>) -> Result<Target<SimDisk, SimMeta>, StoreError> {
         let (disk, meta) = (self.disk.clone(), self.meta.clone());
-        begin_resync(disk, meta, &self.identity()?, false, reserve, 0, &mut |_, _| {})
+        Target::begin_keeping(disk, meta, &self.identity()?, false, reserve, 0, &mut |_, _| {})
     }
 
     fn crash(&self, seed: u64) {
@@ -295,7 +295,7 @@ fn a_full_disk_postpones_the_preparation_of_the_state() {
     store.leave_free(8 * 4096);
     assert!(matches!(store.begin(Some(RESERVE)), Err(StoreError::NoRoom)));
     store.leave_free(64 << 20);
-    assert!(kept_by(&store.begin(Some(RESERVE)).unwrap()).is_some());
+    assert!(store.begin(Some(RESERVE)).unwrap().kept_record().is_some());
     let view = store.kept().unwrap().unwrap().into_view();
     assert_eq!(view.read(Ino(2), 0, 64 * 4096).unwrap().len(), 64 * 4096);
 }
@@ -318,12 +318,12 @@ fn redo_waits_for_room_and_gives_the_state_up_only_if_it_can_then_finish() {
     store.leave_free(0);
     assert!(!node.applier.set_aside_for(&entries).unwrap());
     node.applier.give_up_kept_state_if_that_suffices().unwrap();
-    assert!(kept_during_redo(&node.store).is_some());
+    assert!(node.store.kept_record().is_some());
 
     store.leave_free(4096);
     assert!(!node.applier.set_aside_for(&entries).unwrap());
     node.applier.give_up_kept_state_if_that_suffices().unwrap();
-    assert_eq!(kept_during_redo(&node.store), None);
+    assert_eq!(node.store.kept_record(), None);
     assert!(node.applier.set_aside_for(&entries).unwrap());
     assert_eq!(store.format_line(), "holdfast store, format 2");
 }
@@ -334,7 +334,7 @@ fn a_deleted_file_is_kept_without_a_copy() {
     let mut source = Life::begin(SimDisk::new());
     source.node.checkpoint().unwrap();
     let (disk, meta) = (store.disk.clone(), store.meta.clone());
-    let mut target = begin_resync(disk, meta, &identity(), true, Some(RESERVE), 0, &mut |_, _| {}).unwrap();
+    let mut target = Target::begin_keeping(disk, meta, &identity(), true, Some(RESERVE), 0, &mut |_, _| {}).unwrap();
     let (calls, read) = (store.disk.calls(), store.disk.bytes_read());
     store.leave_free(0);
     transfer(&mut target, &mut source);
@@ -380,11 +380,11 @@ fn a_recovery_needs_little_space_for_a_large_file_and_never_fills_the_disk() {
 #[test]
 fn nothing_is_kept_of_an_empty_store_or_against_the_callers_wish() {
     let (store, _) = store_and_source(1);
-    assert_eq!(kept_by(&store.begin(None).unwrap()), None);
+    assert_eq!(store.begin(None).unwrap().kept_record(), None);
     let (disk, meta) = (SimDisk::new(), SimMeta::new());
     open::format_as(&disk, &identity(), crate::node::SMALL).unwrap();
-    let target = begin_resync(disk, meta, &identity(), true, Some(RESERVE), 0, &mut |_, _| {});
-    assert_eq!(kept_by(&target.unwrap()), None);
+    let target = Target::begin_keeping(disk, meta, &identity(), true, Some(RESERVE), 0, &mut |_, _| {});
+    assert_eq!(target.unwrap().kept_record(), None);
 }
 
 /// A source may lack the entries that this node has only logged, and must not be refused for that.
@@ -395,7 +395,7 @@ fn entries_that_are_kept_do_not_count_as_committed() {
     node.make_file(at(1), 10);
     node.append().unwrap();
     let (last, Node { disk, meta, .. }) = (node.logged(), node);
-    let target = begin_resync(disk, meta, &identity(), true, Some(RESERVE), 0, &mut |_, _| {}).unwrap();
-    assert_eq!(kept_by(&target).unwrap().last, last);
+    let target = Target::begin_keeping(disk, meta, &identity(), true, Some(RESERVE), 0, &mut |_, _| {}).unwrap();
+    assert_eq!(target.kept_record().unwrap().last, last);
     assert_eq!(target.ancestry().unwrap().tip().unwrap().last, committed);
 }

@@ -446,7 +446,7 @@ fn keys_become_what_the_others_have() {
         assert_eq!(digest(&node), before);
     }
     let own = Key {
-        key: Bytes::from_static(holdfast_storage::apply::APPLIED),
+        key: Bytes::from_static(key::APPLIED),
         value: None,
     };
     assert_eq!(

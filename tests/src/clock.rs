@@ -53,7 +53,6 @@ pub fn wait_for<T>(what: &str, limit: Duration, probe: impl FnMut() -> Result<Op
 
 /// Like `wait_for`, for a probe that asks the nodes for their status. Such a probe starts programs, and would otherwise
 /// take most of a core from the cluster that it waits for.
-#[doc(hidden)]
 pub fn wait_for_status<T>(what: &str, limit: Duration, probe: impl FnMut() -> Result<Option<T>>) -> Result<T> {
     poll(what, limit, probe, LONGEST_STATUS_PAUSE)
 }

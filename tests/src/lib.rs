@@ -8,7 +8,6 @@
 //! | `torture` | Random file operations that are compared with a model |
 //! | `power` | Power cuts |
 //! | `bench` | Benchmarks |
-//! | `simulation` | The whole product, simulated in one thread |
 
 #[cfg(feature = "clusters")]
 pub mod bench;
@@ -35,7 +34,5 @@ pub mod process;
 pub mod seccomp;
 #[cfg(feature = "clusters")]
 pub mod signals;
-#[cfg(feature = "simulation")]
-pub use holdfast_simulation as simulation;
 #[cfg(feature = "clusters")]
 pub mod torture;

@@ -37,14 +37,14 @@ fn upward_imports(krate: &str, layers: &[&str]) -> Vec<String> {
 
 #[test]
 fn storage_has_no_import_cycles() {
-    let layers = "types zeros error disk meta data log overlay plan store integrity snapshot apply resync open compat";
+    let layers = "types zeros error disk meta data log overlay plan store integrity snapshot apply resync open";
     let layers: Vec<_> = layers.split(' ').collect();
     assert_eq!(upward_imports("storage", &layers), [""; 0]);
 }
 
 #[test]
 fn the_replicator_has_no_import_cycles() {
-    let layers = "raft write node membership integrity resync exchange register runtime compat";
+    let layers = "raft write node membership integrity resync exchange register runtime";
     let layers: Vec<_> = layers.split(' ').collect();
     assert_eq!(upward_imports("replicator", &layers), [""; 0]);
 }
@@ -87,9 +87,7 @@ fn modules_in_cycles(root: &Path) -> Vec<String> {
         );
         let text = std::fs::read_to_string(file).unwrap();
         let lines = text.split("#[cfg(test)]\nmod tests {").next().unwrap().lines();
-        // A re-export from `compat` only keeps a released import path working, so it does not count as a dependency.
-        let is_code =
-            |line: &&str| !line.trim_start().starts_with("//") && !line.starts_with("pub use crate::compat::");
+        let is_code = |line: &&str| !line.trim_start().starts_with("//");
         let code = String::from_iter(lines.filter(is_code));
         let named = [
             first_segments(&code, "crate::"),
@@ -241,30 +239,6 @@ fn only_one_file_touches_what_the_core_advertises() {
     );
 }
 
-/// Returns the names that `compat::paths` adds to the root of a crate.
-fn compat_names(krate: &str) -> Vec<String> {
-    let text = std::fs::read_to_string(format!("../{krate}/src/compat.rs")).unwrap();
-    let module = text
-        .split_once("pub mod paths {")
-        .unwrap()
-        .1
-        .split_once("\n}")
-        .unwrap()
-        .0;
-    let items = module
-        .lines()
-        .filter(|line| line.starts_with("    pub "))
-        .flat_map(|line| line.split(','));
-    let last_word = |item: &str| {
-        Some(
-            item.rsplit([' ', ':', ';', '{', '}'])
-                .find(|word| !word.is_empty())?
-                .to_owned(),
-        )
-    };
-    items.filter_map(last_word).collect()
-}
-
 /// Returns the Rust files of all crates except the fuzzers.
 pub(crate) fn workspace_sources() -> Vec<PathBuf> {
     let manifest: toml::Table = std::fs::read_to_string("../Cargo.toml").unwrap().parse().unwrap();
@@ -273,24 +247,4 @@ pub(crate) fn workspace_sources() -> Vec<PathBuf> {
     let is_excluded = |file: &Path| file.starts_with("../tests/fuzz");
     files.retain(|file| file.extension().is_some_and(|it| it == "rs") && !is_excluded(file));
     files
-}
-
-#[test]
-fn our_own_code_uses_no_compat_path() {
-    let files = workspace_sources();
-    let mut found = BTreeSet::new();
-    for krate in ["storage", "replicator"] {
-        let names = compat_names(krate);
-        assert!(names.contains(&"copy".to_owned()), "{names:?}");
-        for file in &files {
-            let prefix = match file.starts_with(format!("../{krate}/src")) {
-                true => "crate::".to_owned(),
-                false => format!("holdfast_{krate}::"),
-            };
-            let used = first_segments(&std::fs::read_to_string(file).unwrap(), &prefix);
-            let old = used.iter().filter(|name| names.contains(name));
-            found.extend(old.map(|name| format!("{}: {prefix}{name}", file.display())));
-        }
-    }
-    assert!(found.is_empty(), "use the paths that compat.rs re-exports: {found:#?}");
 }

@@ -124,14 +124,14 @@ fn checked_tokens(mut code: &str) -> BTreeSet<&str> {
     checked
 }
 
-/// Returns true if one of the tokens is the id as a whole string, a string with `[id]`, or the catalog's constant.
+/// Returns true if one of the tokens is the id as a whole string, a string with `[id]`, or the variant of `Kind`.
 fn has_id(tokens: &BTreeSet<&str>, id: &str) -> bool {
     let literal = format!("\"{id}\"");
-    let constant = id.to_uppercase().replace('-', "_");
+    let variant = String::from_iter(id.split('-').map(|word| word[..1].to_uppercase() + &word[1..]));
     let in_status = format!("[{id}]");
     tokens
         .iter()
-        .any(|token| *token == literal || *token == constant || token.contains(&in_status))
+        .any(|token| *token == literal || *token == variant || token.contains(&in_status))
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn every_problem_id_is_asserted_by_a_test() {
     ids.retain(|id| !has_id(&tokens, id));
     assert_eq!(
         ids, [""; 0],
-        "provoke each cause in a test, and pass the id or its constant to a call that `checks_argument` lists"
+        "provoke each cause in a test, and pass the id or its `Kind` to a call that `checks_argument` lists"
     );
 }
 
@@ -159,7 +159,7 @@ fn an_id_counts_only_where_it_is_asserted_or_awaited() {
         r#"assert_eq!(problem["id"], "disk-full");"#,
         r#"assert!(!is_ok && status.contains("! [disk-full] n1"));"#,
         r#"assert!(second != 30 || world.reports("disk-full"));"#,
-        r"assert!(!scene.gives(Health::Degraded, &[DISK_FULL]).needs_action);",
+        r"assert!(!scene.gives(Health::Degraded, &[Kind::DiskFull.id()]).needs_action);",
         r#"assert_shunned(&lab, &standby, "disk-full", "");"#,
         r##"assert!(has::<'a>(')', '"', '\'', "\")", r#"")"#, "disk-full"));"##,
     ] {
@@ -170,8 +170,8 @@ fn an_id_counts_only_where_it_is_asserted_or_awaited() {
         r#"assert!(is_ok, "disk-full");"#,
         r#"assert_eq!(code, 1, "[disk-full]");"#,
         r#"assert!(is_ok); let directory = root.join("disk-full");"#,
-        r"scene.notices.push(alarm(DISK_FULL));",
-        r"assert_eq!(limit, DISK_FULL_BYTES);",
+        r"scene.notices.push(alarm(Kind::DiskFull.id()));",
+        r"assert_eq!(limit, Kind::DiskFullSoon);",
         r#"wait_problem(&node, "disk-slow", &["disk-full"]);"#,
         r#"wait_logged(&node, "holdfast", &["disk-full"]);"#,
         r#"assert!(!status.contains("[disk-full]"));"#,

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use vip_agent_core::internal::reach::Input;
+use vip_agent_core::reach::Input;
+use vip_agent_core::{BootMs, AddressEvent, Core, Duty, Event, Policy, ReloadedUnit};
 
 use crate::handoff;
 use holdfast_config::{Config, Vip};
@@ -28,8 +29,7 @@ use crate::address::commands::CommandRunner;
 use crate::address::connections;
 use crate::address::reach::Checker;
 use crate::address::vips::Vips;
-use crate::clock::{self, BootMs};
-use crate::core::{AddressEvent, Core, Duty, Event, Policy, ReloadedUnit};
+use crate::clock;
 use crate::daemon::exit::ExitReporter;
 use crate::daemon::follow::Follower;
 use crate::daemon::report::Reporter;

@@ -1,7 +1,7 @@
 //! Reads the machine's clocks. The core has no clock of its own, and gets the time as an argument.
 
 use rustix::time::{ClockId, clock_gettime};
-pub use vip_agent_core::{BootMs, Now, UnixMs};
+use vip_agent_core::{BootMs, Now, UnixMs};
 
 pub(crate) fn now() -> Now {
     Now {

@@ -21,7 +21,6 @@ mod clock;
 mod daemon;
 mod error;
 #[cfg(any(test, fuzzing))]
-#[doc(hidden)]
 pub mod fuzzing;
 mod handoff;
 pub mod netlink;
@@ -34,21 +33,9 @@ mod watchdog;
 
 pub use address::gate;
 pub use agent::{Shutdown, run};
-pub use clock::{BootMs, Now, UnixMs};
 pub use error::{Error, Result};
 pub use handoff::load_config;
-pub use holdfast_config::agent_arguments::Arguments;
 pub use pbx::probes::probe_units;
-#[doc(hidden)]
 pub use pbx::units::before_start;
 pub use pbx::units::units_cgroup;
 pub use realtime::lock_memory;
-pub use vip_agent_core::{Facts, Orders, Role, Standing, role_report};
-
-/// The agent's decisions, which the crate `vip_agent_core` makes without I/O.
-pub mod core {
-    pub use vip_agent_core::{
-        Address, AddressEvent, Check, Core, Duty, Event, ExitNotice, Goal, Intervention, Notice, Outcome, Pbx, Policy,
-        ProbePolicy, ReloadedUnit, Seen, ServiceSeen, State, UnitPolicy, UnitReport, Verb, VipCommand, VipPolicy, Want,
-    };
-}

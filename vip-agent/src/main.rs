@@ -9,12 +9,12 @@
 
 use std::time::Duration;
 
+use holdfast_config::agent_arguments::Arguments;
 use anyhow::Context;
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tracing::info;
-use vip_agent::Arguments;
 
 fn main() -> anyhow::Result<()> {
     holdfast_config::version::init(holdfast_commit::commit!());

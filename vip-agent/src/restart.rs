@@ -1,10 +1,10 @@
 //! Listens for SIGUSR2, which systemd sends instead of SIGTERM when it restarts this agent.
 
-use crate::core::Event;
 use crate::error::{Error, Result};
 use crate::pbx::units::Systemd;
 
 use std::time::Duration;
+use vip_agent_core::Event;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::info;

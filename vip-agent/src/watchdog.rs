@@ -14,10 +14,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use vip_agent_core::BootMs;
 use holdfast_config::{Timers, Watchdog as Settings};
 use tracing::{info, warn};
 
-use crate::clock::{self, BootMs};
+use crate::clock;
 
 const FEED_EVERY: Duration = Duration::from_secs(1);
 /// How long the thread keeps feeding after a call of `Watchdog::feed`. A loop that is silent for longer counts as hung.

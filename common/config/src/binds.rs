@@ -116,7 +116,6 @@ pub fn read_list(socket: &Path) -> Option<(PathBuf, Vec<PathBuf>)> {
 }
 
 /// Returns true if the path is on a FUSE file system that has ended.
-#[doc(hidden)]
 pub fn is_dead(point: &Path) -> bool {
     let ((answer, answered), point) = (mpsc::channel(), point.to_owned());
     std::thread::spawn(move || answer.send(rustix::fs::statfs(&point).map(drop)));

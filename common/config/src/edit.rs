@@ -155,7 +155,6 @@ fn with_directories(
 }
 
 /// Returns the text with these paths added to a list of the unit at this position.
-#[doc(hidden)]
 pub fn with_paths(
     file: &Path,
     text: &str,
@@ -204,7 +203,6 @@ pub fn with_flag(file: &Path, text: &str, table: &str, key: &str) -> Result<(Str
 }
 
 /// Returns the text with the two timers that `Timers::with_election_timeout` changes.
-#[doc(hidden)]
 pub fn with_timers(file: &Path, text: &str, timers: &crate::Timers) -> Result<String, ConfigError> {
     let mut changed = parse(&Document::of(file, text))?;
     let table = changed.entry("timers").or_insert_with(toml_edit::table);

@@ -22,7 +22,6 @@ mod editable;
 mod error;
 mod floors;
 #[cfg(any(test, fuzzing))]
-#[doc(hidden)]
 pub mod fuzzing;
 mod key;
 pub mod limits;
@@ -43,7 +42,7 @@ mod render;
 mod replacement;
 mod review;
 mod schema;
-mod service_files;
+pub mod service_files;
 pub mod settings;
 pub mod summary;
 mod syntax;
@@ -71,21 +70,9 @@ pub use render::render;
 pub use review::{Finding, Review, Severity};
 pub use schema::keys;
 pub use units::{units_fingerprint, units_summary};
-#[doc(hidden)]
 pub use vip::is_routed;
 pub use vip::{ReachTarget, VIPS_MAX, renew_min_lease_limit};
 
-/// Items that only Holdfast's own crates need. The compatibility promise excludes them.
-#[doc(hidden)]
-pub mod internal {
-    /// The files that Holdfast adds to systemd's configuration for the PBX's services.
-    pub mod service_files {
-        pub use crate::service_files::{
-            DIRECTORY, ServiceFile, Template, agent_drop_in_pattern, existing, services_with_agent_drop_in,
-            sync_directory,
-        };
-    }
-}
 
 /// Reads and checks a node's configuration, with the certificate and the key that it names.
 #[expect(
@@ -361,7 +348,6 @@ pub struct Unit {
     /// Files and directories whose contents must be equal on all nodes.
     pub compare: Vec<PathBuf>,
     /// Programs and other paths that each node needs, in any version.
-    #[doc(hidden)]
     pub requires: Vec<PathBuf>,
     /// Paths that must be symbolic links into the mount; see `link_target`.
     pub links: Vec<PathBuf>,
@@ -413,7 +399,6 @@ impl Config {
 
 impl Unit {
     /// Only a change in what is started needs a restart. How a unit is watched and stopped can change while it runs.
-    #[doc(hidden)]
     pub fn needs_restart_for(&self, new: &Self) -> bool {
         match (&self.control, &new.control) {
             (UnitControl::Command { start: old, .. }, UnitControl::Command { start: new, .. }) => old != new,
@@ -491,7 +476,6 @@ pub struct Compose {
     /// Services whose failure never causes a failover.
     pub non_critical: Vec<String>,
     /// If this is not empty, only the failure of these services causes a failover.
-    #[doc(hidden)]
     pub critical_services: Vec<String>,
     /// The Unix socket of the Docker engine. `None` means `DOCKER_HOST`, or else Docker's default.
     pub docker_socket: Option<PathBuf>,
@@ -499,7 +483,6 @@ pub struct Compose {
 
 impl Compose {
     /// Returns true if the failure of this service can cause a failover.
-    #[doc(hidden)]
     pub fn is_critical(&self, service: &str) -> bool {
         let has_service = |names: &[String]| names.iter().any(|name| name == service);
         if self.critical_services.is_empty() {

@@ -36,7 +36,6 @@ pub(crate) fn check(document: &Document, raw: &raw::Timers) -> Timers {
     timers
 }
 
-#[doc(hidden)]
 impl Timers {
     /// This election timeout outlasts the usual pauses of a virtual machine.
     pub const FOR_VIRTUAL_MACHINES: Duration = Duration::from_secs(8);

@@ -22,7 +22,6 @@ impl Node {
     }
 
     /// Returns the other two nodes, in the order of the configuration.
-    #[doc(hidden)]
     pub fn others(self) -> [Self; 2] {
         let [one, other] = [1, 2].map(|step| Self((self.0 + step) % 3));
         [one.min(other), one.max(other)]
@@ -133,7 +132,6 @@ pub struct Orders {
     #[serde(default)]
     pub is_stopped_by_hand: bool,
     /// True while a procedure, such as a restore, keeps the PBX down and makes progress.
-    #[doc(hidden)]
     #[serde(default)]
     pub is_held_by_procedure: bool,
     /// True while a command with `--when-idle` waits. That command acts when the calls have ended.
@@ -196,7 +194,6 @@ impl Facts {
     }
 
     /// Returns the holder of the role, or the leader that has not taken the role yet.
-    #[doc(hidden)]
     pub fn leader(&self) -> Option<Node> {
         match self.role {
             Role::Vacant { leader, .. } => Some(leader),
@@ -205,7 +202,6 @@ impl Facts {
     }
 
     /// Returns true unless replication between the two nodes is known to fail.
-    #[doc(hidden)]
     pub fn are_linked(&self, one: Node, other: Node) -> bool {
         !self.cut_links.contains(&[one, other]) && !self.cut_links.contains(&[other, one])
     }

@@ -27,7 +27,6 @@ pub enum Intent {
     LeftAlone,
 }
 
-#[doc(hidden)]
 impl Intent {
     /// Returns true if vip-agent starts no unit.
     pub fn forbids_starts(self) -> bool {
@@ -53,7 +52,6 @@ impl Intent {
 
 impl Orders {
     /// Returns what these orders mean for the PBX. Only `place` returns `LeftAlone`, which depends on a finding.
-    #[doc(hidden)]
     pub fn intent(&self) -> Intent {
         match (self.stop, self.maintenance) {
             // Nothing may run on half-restored data, not even during maintenance.

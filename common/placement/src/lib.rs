@@ -23,8 +23,3 @@ pub use intent::Intent;
 pub use place::{Action, Decision, Reason, place};
 pub use timeline::Timeline;
 
-/// The items that only other Holdfast crates use. The compatibility promise excludes them.
-#[doc(hidden)]
-pub mod internal {
-    pub use holdfast_catalog::Rule;
-}

@@ -7,7 +7,6 @@ use crate::{Finding, Findings};
 
 impl Facts {
     /// Returns the facts as the remaining nodes would see them if this node died now.
-    #[doc(hidden)]
     #[must_use]
     pub fn without(&self, lost: Node) -> Self {
         let mut facts = self.clone();

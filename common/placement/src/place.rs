@@ -99,7 +99,6 @@ pub enum Reason {
     /// moved there.
     AwaitsUpdate(Node),
     /// A switchover or a drain waits for a procedure that keeps the PBX down, such as a restore.
-    #[doc(hidden)]
     AwaitsProcedure,
     /// Not even `--force` moves the role to this target.
     Refused(Node),

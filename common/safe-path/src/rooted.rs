@@ -59,7 +59,6 @@ impl RootedPath {
     }
 
     /// Like `anywhere`, but the last name is not followed, so that it can be created, renamed or removed.
-    #[doc(hidden)]
     pub fn entry(path: &Path) -> io::Result<Self> {
         let path = std::path::absolute(path)?;
         Ok(Self::anywhere(&path.with_file_name(""))?.join(path.file_name().unwrap_or_default()))
@@ -71,7 +70,6 @@ impl RootedPath {
     }
 
     /// Makes an open directory a root. `path` names it in messages.
-    #[doc(hidden)]
     pub fn new(directory: File, path: PathBuf) -> Self {
         Self {
             root: Arc::new(Root { directory, path }),

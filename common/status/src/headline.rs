@@ -1,11 +1,11 @@
 //! Builds the first line of status: the verdict, what service phones get, whether a node could take over, and the id of
 //! the worst problem.
 
+use holdfast_proto::UnitState;
 use holdfast_catalog::{Finding, Rule};
 use holdfast_logging::escape::printable;
 use holdfast_placement::place;
 use holdfast_proto::control::{ClusterStatus, Role, UnitStatus};
-use holdfast_proto::internal::UnitState;
 
 use crate::agent_report::findings_of;
 use crate::view::{Cluster, Node};

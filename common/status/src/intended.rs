@@ -14,11 +14,10 @@ use crate::orders;
 impl Cluster<'_> {
     /// Returns the order with this key, if it is switched on.
     pub fn order(&self, key: &str) -> Option<&Order> {
-        orders::in_force(&self.orders, key)
+        self.orders.by_key.get(key).filter(|order| order.on)
     }
 
     /// Works like `order`, with a typed key.
-    #[doc(hidden)]
     pub fn in_force(&self, key: Key<'_>) -> Option<&Order> {
         key.in_force(&self.orders)
     }

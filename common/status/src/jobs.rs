@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use holdfast_proto::control::{Notice, Order, Orders};
 
-pub use crate::compat::jobs::*;
 use crate::keys::{Key, Pair};
 use crate::{Kind, orders, words};
 

@@ -5,7 +5,6 @@
 
 use holdfast_proto::control::{Order, Orders};
 
-pub use crate::compat::orders::*;
 use crate::keys::Key;
 
 /// Returns the command that waits for an idle PBX, unless a later order has cancelled it.
@@ -116,8 +115,8 @@ mod tests {
     #[test]
     fn a_clear_from_a_clock_that_is_ahead_hides_nothing_later() {
         let (now, earlier) = (5000, until_cleared(&Orders::default(), "earlier"));
-        let mut given = orders(&[(CLEAR, 1, "n1", true)]);
-        given.by_key.get_mut(CLEAR).unwrap().unix_ms = now + 8 * 3_600_000;
+        let mut given = orders(&[("clear", 1, "n1", true)]);
+        given.by_key.get_mut("clear").unwrap().unix_ms = now + 8 * 3_600_000;
         assert!(is_cleared(&given, now, now - 1000) && !is_cleared(&given, now, now + 3_600_000));
         assert_eq!(unless_cleared(&given, &earlier), None);
         assert_eq!(unless_cleared(&given, &until_cleared(&given, "later")), Some("later"));
@@ -126,26 +125,26 @@ mod tests {
     #[test]
     fn only_a_later_order_cancels_a_waiting_command() {
         let waits =
-            |key, revision| waiting(&orders(&[(WAITING, 4, "n1", true), (key, revision, "n2", true)])).is_some();
-        for key in [STOP, MAINTENANCE, RESTART, "drain/n2", "restart/pbx", "stop-on/n2"] {
+            |key, revision| waiting(&orders(&[("waiting/idle", 4, "n1", true), (key, revision, "n2", true)])).is_some();
+        for key in ["stop", "maintenance", "restart", "drain/n2", "restart/pbx", "stop-on/n2"] {
             assert!(waits(key, 2) && !waits(key, 6), "{key}");
         }
-        assert!(waits(CLEAR, 6) && waits("record/probes/pbx", 9));
+        assert!(waits("clear", 6) && waits("record/probes/pbx", 9));
     }
 
     #[test]
     fn two_nodes_agree_after_merging_in_either_direction() {
-        let one = orders(&[(STOP, 2, "n1", false), (MAINTENANCE, 1, "n1", false)]);
+        let one = orders(&[("stop", 2, "n1", false), ("maintenance", 1, "n1", false)]);
         let two = orders(&[
-            (STOP, 1, "n3", true),
-            (MAINTENANCE, 1, "n2", true),
-            (CLEAR, 4, "n2", true),
+            ("stop", 1, "n3", true),
+            ("maintenance", 1, "n2", true),
+            ("clear", 4, "n2", true),
         ]);
         let (mut first, mut second) = (one.clone(), two.clone());
         assert!(merge(&mut first, &two) && merge(&mut second, &one));
         assert_eq!(first, second);
-        assert!(in_force(&first, STOP).is_none() && in_force(&first, MAINTENANCE).is_some());
-        assert_eq!(revision(&first, CLEAR), 4);
+        assert!(Key::Stop.in_force(&first).is_none() && Key::Maintenance.in_force(&first).is_some());
+        assert_eq!(Key::Clear.revision(&first), 4);
         assert!(!merge(&mut first, &one));
     }
 }

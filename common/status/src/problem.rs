@@ -37,7 +37,7 @@ fn health(severity: Severity) -> Health {
 /// One thing that is wrong. Its texts may quote file names and the output of units, but hold no control characters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// One of [`super::catalog::ALL`], or an id from a peer that runs a newer release.
+    /// The id of a [`Kind`], or an id from a peer that runs a newer release.
     pub id: String,
     pub severity: Severity,
     /// The node that has the problem; `None` if it concerns the whole cluster.
@@ -82,7 +82,6 @@ impl Problem {
         kinds.iter().any(|kind| self.id == *kind)
     }
 
-    #[doc(hidden)]
     pub fn has(&self, mark: Mark) -> bool {
         self.kind().is_some_and(|kind| kind.has(mark))
     }

@@ -8,7 +8,6 @@ use holdfast_proto::control::Orders;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub use crate::compat::procedures::key;
 use crate::keys::Key;
 use crate::view::{Cluster, Node};
 use crate::{Kind, Problem, Severity};
@@ -21,7 +20,6 @@ const RESTART_WITHIN_MS: u64 = 20_000;
 #[serde(default)]
 pub struct Progress {
     /// The procedure's id. It is 0 for a procedure that release 0.3.0 has begun.
-    #[doc(hidden)]
     pub id: u64,
     /// The command, without the program's name.
     pub command: String,
@@ -61,7 +59,6 @@ impl Progress {
 
     /// Returns true while an operator's switchover or drain must wait. Every action has a deadline, so a procedure that
     /// has not failed is making progress.
-    #[doc(hidden)]
     pub fn holds_role(&self) -> bool {
         self.is_down && self.failure.is_none()
     }
@@ -76,13 +73,11 @@ impl Progress {
 const AGENT_PREFIX: &str = "holdfast-procedure (";
 
 /// Returns the `user-agent` header with which a procedure makes its requests, so that the event history can name it.
-#[doc(hidden)]
 pub fn user_agent(command: &str) -> String {
     format!("{AGENT_PREFIX}{command})")
 }
 
 /// Returns the command that was given to [`user_agent`].
-#[doc(hidden)]
 pub fn procedure_in(user_agent: &str) -> Option<&str> {
     Some(user_agent.strip_prefix(AGENT_PREFIX)?.rsplit_once(')')?.0)
 }
@@ -118,7 +113,6 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns true if the active node reports an unfinished restore, which keeps the PBX stopped.
-    #[doc(hidden)]
     pub fn is_restoring(&self) -> bool {
         (self.active()).is_some_and(|node| node.notices().any(|notice| notice.id == Kind::RestoreUnfinished))
     }

@@ -3,9 +3,9 @@
 //! A node's own notices arrive here as problems that are at most warnings. If a notice names the cause of an outage, it
 //! is *escalated* to critical, and no second problem is added for the same outage.
 
+use holdfast_proto::UnitState;
 use holdfast_catalog::{Finding, Findings, Mark, Topic};
 use holdfast_proto::control::{AgentReport, Notice, Role, UnitStatus};
-use holdfast_proto::internal::UnitState;
 
 use super::view::{Cluster, Node};
 use super::{Kind, Problem, Severity};

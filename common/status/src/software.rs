@@ -18,7 +18,6 @@ pub fn missing_required(status: &NodeStatus) -> Option<&Software> {
 
 /// Returns the active node's alarm about Compose files that are, or may be, older than the data. Such files must not be
 /// copied over those of other nodes.
-#[doc(hidden)]
 pub fn outdated_files(active: &AgentReport) -> Option<&Notice> {
     active.notices.iter().find(|notice| {
         let is_compose = active

@@ -8,8 +8,7 @@ use holdfast_proto::control::{
     UnitStatus,
 };
 
-use super::catalog::*;
-use super::{Health, Problem, assess, correct_readiness, headline};
+use super::{Health, Kind, Problem, assess, correct_readiness, headline};
 
 const NOW: u64 = 1_700_000_000_000;
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -204,11 +203,11 @@ fn a_cut_over_is_one_critical_problem_until_its_node_is_lost() {
     let progress = r#"[{"command": "migrate", "step": "Stopping", "is_down": true, "orders": ["stop", "drain/n2"]}]"#;
     scene.register(&[("procedures/n1", progress), ("stop", ""), ("drain/n2", "")]);
     let ids = |scene: &Scene| Vec::from_iter(assess(&scene.0).problems.into_iter().map(|it| it.id));
-    assert_eq!(ids(&scene), [PROCEDURE_RUNNING]);
+    assert_eq!(ids(&scene), [Kind::ProcedureRunning.id()]);
     assert_eq!(assess(&scene.0).health, Health::Critical);
     scene.cut("n1", "n2");
     let found = ids(&scene);
-    for id in [PROCEDURE_UNFINISHED, PBX_STOPPED, NODE_DRAINED] {
+    for id in [Kind::ProcedureUnfinished.id(), Kind::PbxStopped.id(), Kind::NodeDrained.id()] {
         assert!(found.iter().any(|it| it == id), "{found:?}");
     }
 }
@@ -236,11 +235,11 @@ fn a_pulled_cable_is_one_problem_on_every_node() {
     for asked in NAMES {
         let mut scene = Scene::asked_on(asked);
         scene.unplug("n3");
-        scene.agent("n3").notices = vec![alarm(VIP_LINK_DOWN, "")];
+        scene.agent("n3").notices = vec![alarm(Kind::VipLinkDown.id(), "")];
         scene.link("n1", "n3").stalled_ms = 30_000;
         let problem = match asked {
-            "n3" => scene.gives(Health::Critical, &[NO_QUORUM]),
-            _ => scene.gives(Health::Degraded, &[NODE_UNREACHABLE]),
+            "n3" => scene.gives(Health::Critical, &[Kind::NoQuorum.id()]),
+            _ => scene.gives(Health::Degraded, &[Kind::NodeUnreachable.id()]),
         };
         assert_eq!((problem.node.as_deref(), problem.since), (Some("n3"), NOW - 30_000));
         assert_eq!(problem.advice.contains("do not stop"), asked != "n3");
@@ -250,11 +249,11 @@ fn a_pulled_cable_is_one_problem_on_every_node() {
 #[test]
 fn a_blocked_port_is_one_problem_with_its_direction_on_every_node() {
     let cases: [(_, _, &[u32], _, _); 5] = [
-        ("n2", "n1", &[7400, 7401], REPLICATION_LINK_DOWN, "ports 7400 and 7401"),
-        ("n1", "n2", &[7400], REPLICATION_LINK_DOWN, "port 7400"),
-        ("n2", "n3", &[7400], REPLICATION_LINK_DOWN, "port 7400"),
-        ("n2", "n1", &[7401], CONTROL_LINK_DOWN, "port 7401"),
-        ("n1", "n2", &[7401], CONTROL_LINK_DOWN, "port 7401"),
+        ("n2", "n1", &[7400, 7401], Kind::ReplicationLinkDown.id(), "ports 7400 and 7401"),
+        ("n1", "n2", &[7400], Kind::ReplicationLinkDown.id(), "port 7400"),
+        ("n2", "n3", &[7400], Kind::ReplicationLinkDown.id(), "port 7400"),
+        ("n2", "n1", &[7401], Kind::ControlLinkDown.id(), "port 7401"),
+        ("n1", "n2", &[7401], Kind::ControlLinkDown.id(), "port 7401"),
     ];
     for (from, to, ports, id, named) in cases {
         for asked in NAMES {
@@ -266,7 +265,7 @@ fn a_blocked_port_is_one_problem_with_its_direction_on_every_node() {
                 format!("{from} cannot connect to {to} on TCP {named} (timed out)")
             );
             assert_eq!(problem.node.as_deref(), Some("n2"));
-            assert_eq!(scene.node("n2").could_take_over, id == CONTROL_LINK_DOWN || to == "n3");
+            assert_eq!(scene.node("n2").could_take_over, id == Kind::ControlLinkDown.id() || to == "n3");
         }
     }
 }
@@ -279,7 +278,7 @@ fn a_node_that_has_just_returned_raises_no_alarm() {
     for (from, to) in [("n1", "n2"), ("n3", "n2"), ("n2", "n1"), ("n2", "n3")] {
         scene.link(from, to).heard_for_ms = 200;
     }
-    assert!(!scene.gives(Health::Degraded, &[REPLICATION_LAG]).needs_action);
+    assert!(!scene.gives(Health::Degraded, &[Kind::ReplicationLag.id()]).needs_action);
 }
 
 #[test]
@@ -289,7 +288,7 @@ fn a_standby_that_receives_nothing_is_behind_and_not_ready_whatever_it_believes(
         scene.node("n2").set_role(role);
         let link = scene.link("n1", "n2");
         (link.stalled_ms, link.lag_bytes) = (7_000, 4096);
-        let problem = scene.gives(Health::Degraded, &[REPLICATION_STALLED]);
+        let problem = scene.gives(Health::Degraded, &[Kind::ReplicationStalled.id()]);
         assert_eq!(
             problem.summary,
             "nothing from n1 has arrived at n2 on TCP port 7400 for 7 s"
@@ -304,7 +303,7 @@ fn a_small_lag_counts_once_it_is_some_seconds_old() {
     let mut scene = Scene::asked_on("n1");
     scene.node("n3").lag_bytes = 3 << 20;
     scene.link("n1", "n3").behind_ms = 28_000;
-    let problem = scene.gives(Health::Degraded, &[REPLICATION_LAG]);
+    let problem = scene.gives(Health::Degraded, &[Kind::ReplicationLag.id()]);
     assert_eq!(problem.summary, "n3 is catching up: 3.0 MiB and 28 s behind");
     assert!(!scene.node("n3").could_take_over);
 }
@@ -320,7 +319,7 @@ fn the_lag_after_a_resync_names_the_state_that_is_kept() {
         n3.lag_bytes = 3 << 20;
         n3.unix_ms = NOW;
         n3.kept_state_unix_s = Some(age_s.map_or(0, |age_s| NOW / 1000 - age_s));
-        scene.gives(Health::Degraded, &[REPLICATION_LAG]).summary
+        scene.gives(Health::Degraded, &[Kind::ReplicationLag.id()]).summary
     };
     assert_eq!(
         summary(Some(40)),
@@ -375,7 +374,7 @@ fn the_cost_of_an_absence_depends_on_the_other_two_nodes() {
 fn a_standby_that_is_not_ready_is_never_ok() {
     let mut scene = Scene::asked_on("n1");
     scene.node("n2").could_take_over = false;
-    scene.gives(Health::Degraded, &[NODE_NOT_READY]);
+    scene.gives(Health::Degraded, &[Kind::NodeNotReady.id()]);
 }
 
 /// Asserts that this role of n2 gives only the problem `id`, on n2.
@@ -388,10 +387,10 @@ fn assert_role_gives(role: Role, id: &str) {
 
 #[test]
 fn a_node_that_is_no_standby_is_reported_by_its_role() {
-    assert_role_gives(Role::Starting, NODE_STARTING);
-    assert_role_gives(Role::Candidate, NO_LEADER);
-    assert_role_gives(Role::Lost, ROLE_LOST);
-    assert_role_gives(Role::Halted, NODE_HALTED);
+    assert_role_gives(Role::Starting, Kind::NodeStarting.id());
+    assert_role_gives(Role::Candidate, Kind::NoLeader.id());
+    assert_role_gives(Role::Lost, Kind::RoleLost.id());
+    assert_role_gives(Role::Halted, Kind::NodeHalted.id());
 }
 
 #[test]
@@ -405,9 +404,9 @@ fn the_only_node_with_data_is_named() {
         (node.leader, node.writable, node.agent) = (String::new(), false, Some(standby.clone()));
     }
     scene.node("n1").applied = 0;
-    scene.gives(Health::Critical, &[NO_ACTIVE_NODE]);
+    scene.gives(Health::Critical, &[Kind::NoActiveNode.id()]);
     scene.node("n2").applied = 0;
-    let problem = scene.gives(Health::Critical, &[SINGLE_REPLICA]);
+    let problem = scene.gives(Health::Critical, &[Kind::SingleReplica.id()]);
     assert!(problem.summary.starts_with("only n3 has the data"), "{problem:?}");
 }
 
@@ -416,7 +415,7 @@ fn a_unit_that_fails_everywhere_is_one_critical_problem() {
     let mut scene = Scene::asked_on("n1");
     let agent = scene.agent("n1");
     (agent.eligible, agent.gives_up, agent.pbx_failed) = (false, true, true);
-    agent.notices = vec![alarm(UNIT_RESTARTED, "db"), alarm(UNIT_FAILED, "db")];
+    agent.notices = vec![alarm(Kind::UnitRestarted.id(), "db"), alarm(Kind::UnitFailed.id(), "db")];
     agent.units[1].state = "stopped".into();
     for standby in ["n2", "n3"] {
         scene.node(standby).could_take_over = false;
@@ -427,7 +426,7 @@ fn a_unit_that_fails_everywhere_is_one_critical_problem() {
     }
     for state in ["failed", "starting", "unhealthy"] {
         scene.agent("n1").units[0].state = state.into();
-        assert_eq!(scene.gives(Health::Critical, &[UNIT_FAILED]).subject, "db");
+        assert_eq!(scene.gives(Health::Critical, &[Kind::UnitFailed.id()]).subject, "db");
     }
 }
 
@@ -435,17 +434,17 @@ fn a_unit_that_fails_everywhere_is_one_critical_problem() {
 fn a_blocked_pbx_is_critical_although_it_may_not_move_and_a_past_failure_names_its_end() {
     use holdfast_placement::{Finding, Findings};
     let mut scene = Scene::asked_on("n1");
-    scene.agent("n1").notices = vec![alarm(VIP_SERVICE_BLOCKED, "SIP")];
-    scene.gives(Health::Degraded, &[VIP_SERVICE_BLOCKED]);
+    scene.agent("n1").notices = vec![alarm(Kind::VipServiceBlocked.id(), "SIP")];
+    scene.gives(Health::Degraded, &[Kind::VipServiceBlocked.id()]);
     scene.agent("n1").findings = Some(Findings::NONE.with(Finding::VipFailed).bits());
-    scene.gives(Health::Critical, &[VIP_SERVICE_BLOCKED]);
+    scene.gives(Health::Critical, &[Kind::VipServiceBlocked.id()]);
 
     let mut scene = Scene::asked_on("n1");
     let agent = scene.agent("n2");
     (agent.eligible, agent.findings) = (false, Some(Findings::NONE.with(Finding::FailedBefore).bits()));
     assert!(
         scene
-            .gives(Health::Degraded, &[NODE_NOT_READY])
+            .gives(Health::Degraded, &[Kind::NodeNotReady.id()])
             .advice
             .contains("`holdfast clear`")
     );
@@ -456,7 +455,7 @@ fn a_unit_that_is_not_critical_only_degrades() {
     let mut scene = Scene::asked_on("n1");
     let unit = &mut scene.agent("n1").units[1];
     (unit.state, unit.non_critical) = ("failed".into(), true);
-    scene.gives(Health::Degraded, &[UNIT_FAILED]);
+    scene.gives(Health::Degraded, &[Kind::UnitFailed.id()]);
 }
 
 /// Asserts that the fault gives only the problem `id` and is critical, although it has also stopped the PBX.
@@ -472,20 +471,20 @@ fn assert_outage(id: &str, fault: fn(&mut Scene)) {
 
 #[test]
 fn whatever_stops_the_service_is_critical_and_reported_once() {
-    assert_outage(MOUNT_FAILED, |scene| scene.node("n1").writable = false);
-    assert_outage(AGENT_DISCONNECTED, |scene| scene.node("n1").agent = None);
-    assert_outage(VIP_NOT_HELD, |scene| scene.agent("n1").vip_held = false);
-    assert_outage(VIP_LINK_DOWN, |scene| {
-        scene.agent("n1").notices = vec![alarm(VIP_LINK_DOWN, "")];
+    assert_outage(Kind::MountFailed.id(), |scene| scene.node("n1").writable = false);
+    assert_outage(Kind::AgentDisconnected.id(), |scene| scene.node("n1").agent = None);
+    assert_outage(Kind::VipNotHeld.id(), |scene| scene.agent("n1").vip_held = false);
+    assert_outage(Kind::VipLinkDown.id(), |scene| {
+        scene.agent("n1").notices = vec![alarm(Kind::VipLinkDown.id(), "")];
     });
-    assert_outage(NODE_NOT_READY, |scene| scene.agent("n1").gives_up = true);
-    assert_outage(UNIT_UNHEALTHY, |scene| {
+    assert_outage(Kind::NodeNotReady.id(), |scene| scene.agent("n1").gives_up = true);
+    assert_outage(Kind::UnitUnhealthy.id(), |scene| {
         scene.agent("n1").units[0].state = "unhealthy".into();
     });
-    assert_outage(SWITCHOVER_IN_PROGRESS, |scene| {
+    assert_outage(Kind::SwitchoverInProgress.id(), |scene| {
         scene.node("n1").set_role(Role::Handover);
     });
-    assert_outage(LEASE_EXPIRED, |scene| scene.node("n1").set_role(Role::Suspended));
+    assert_outage(Kind::LeaseExpired.id(), |scene| scene.node("n1").set_role(Role::Suspended));
 }
 
 /// Asserts that the order with this key gives only the problem `id`, which needs no action.
@@ -502,8 +501,8 @@ fn assert_order_gives(key: &str, health: Health, id: &str) {
         by_key: [(key.to_owned(), order)].into_iter().collect(),
         ..Default::default()
     });
-    scene.node("n2").could_take_over = id != NODE_DRAINED;
-    if id == PBX_STOPPED {
+    scene.node("n2").could_take_over = id != Kind::NodeDrained.id();
+    if id == Kind::PbxStopped.id() {
         for unit in &mut scene.agent("n1").units {
             unit.state = "stopped".into();
         }
@@ -513,19 +512,19 @@ fn assert_order_gives(key: &str, health: Health, id: &str) {
 
 #[test]
 fn what_an_operator_has_set_counts_and_needs_no_action() {
-    assert_order_gives("stop", Health::Critical, PBX_STOPPED);
-    assert_order_gives("maintenance", Health::Degraded, MAINTENANCE_ON);
-    assert_order_gives("drain/n2", Health::Degraded, NODE_DRAINED);
+    assert_order_gives("stop", Health::Critical, Kind::PbxStopped.id());
+    assert_order_gives("maintenance", Health::Degraded, Kind::MaintenanceOn.id());
+    assert_order_gives("drain/n2", Health::Degraded, Kind::NodeDrained.id());
 }
 
 #[test]
 fn settings_that_differ_on_one_node_are_that_nodes_problem() {
     let mut scene = Scene::asked_on("n1");
     for (reporter, peer) in [("n1", "n3"), ("n2", "n3"), ("n3", "n1"), ("n3", "n2")] {
-        scene.node(reporter).notices.push(alarm(CONFIG_DIFFERS, peer));
+        scene.node(reporter).notices.push(alarm(Kind::ConfigDiffers.id(), peer));
     }
     assert_eq!(
-        scene.gives(Health::Degraded, &[CONFIG_DIFFERS]).node.as_deref(),
+        scene.gives(Health::Degraded, &[Kind::ConfigDiffers.id()]).node.as_deref(),
         Some("n3")
     );
 }
@@ -534,16 +533,16 @@ fn settings_that_differ_on_one_node_are_that_nodes_problem() {
 fn a_resync_is_one_problem() {
     let mut scene = Scene::asked_on("n1");
     scene.block("n1", "n3", &[7400]);
-    scene.node("n1").notices = vec![alarm(RESYNC_NEEDED, "n3"), alarm(STORE_CHANGED, "n3")];
+    scene.node("n1").notices = vec![alarm(Kind::ResyncNeeded.id(), "n3"), alarm(Kind::StoreChanged.id(), "n3")];
     *scene.node("n3") = NodeStatus {
         name: "n3".into(),
         role: Role::CatchingUp.into(),
         mounted: true,
         copy: Some(CopyProgress::default()),
-        notices: vec![alarm(RESYNC_RUNNING, "")],
+        notices: vec![alarm(Kind::ResyncRunning.id(), "")],
         ..NodeStatus::default()
     };
-    scene.gives(Health::Degraded, &[RESYNC_RUNNING]);
+    scene.gives(Health::Degraded, &[Kind::ResyncRunning.id()]);
 }
 
 #[test]
@@ -555,7 +554,7 @@ fn a_notice_from_an_older_release_is_kept_and_made_printable() {
         ..alarm("", "")
     }];
     assert_eq!(
-        scene.gives(Health::Degraded, &[UNCLASSIFIED]).summary,
+        scene.gives(Health::Degraded, &[Kind::Unclassified.id()]).summary,
         r"n2: bad\n\x1b[2J"
     );
 }
@@ -567,8 +566,8 @@ fn only_current_answers_show_two_active_nodes() {
     scene.agent("n2").vip_held = true;
     for (age_ms, expected) in [(1000, 1), (2000, 0)] {
         scene.peer("n2").last_heard_unix_ms = NOW - age_ms;
-        assert_eq!(scene.count(MULTIPLE_ACTIVE), expected);
-        assert_eq!(scene.count(VIP_DUPLICATE), expected);
+        assert_eq!(scene.count(Kind::MultipleActive.id()), expected);
+        assert_eq!(scene.count(Kind::VipDuplicate.id()), expected);
     }
 }
 
@@ -576,15 +575,15 @@ fn only_current_answers_show_two_active_nodes() {
 fn a_drill_is_planned_work_but_other_faults_meanwhile_are_not() {
     let mut scene = Scene::asked_on("n2");
     scene.node("n1").role = Role::Suspended.into();
-    scene.node("n1").notices.push(alarm(PBX_HELD, ""));
-    scene.node("n3").notices.push(alarm(DISK_ERROR, ""));
-    assert_eq!(scene.alarms(), [PBX_HELD, DISK_ERROR]);
+    scene.node("n1").notices.push(alarm(Kind::PbxHeld.id(), ""));
+    scene.node("n3").notices.push(alarm(Kind::DiskError.id(), ""));
+    assert_eq!(scene.alarms(), [Kind::PbxHeld.id(), Kind::DiskError.id()]);
     scene.register(&[("drill/node/n1", "yes")]);
-    assert_eq!(scene.alarms(), [DISK_ERROR]);
-    let held = scene.gives(Health::Critical, &[PBX_HELD, DISK_ERROR]);
+    assert_eq!(scene.alarms(), [Kind::DiskError.id()]);
+    let held = scene.gives(Health::Critical, &[Kind::PbxHeld.id(), Kind::DiskError.id()]);
     assert!(held.is_planned && held.summary.contains("drill"), "{held:?}");
     scene.unplug("n1");
-    assert!(scene.alarms().iter().any(|id| id == NODE_UNREACHABLE));
+    assert!(scene.alarms().iter().any(|id| id == Kind::NodeUnreachable.id()));
 }
 
 #[test]
@@ -595,11 +594,11 @@ fn a_restarted_node_is_no_alarm_until_the_procedure_fails() {
         (r#"[{"command": "cluster restart", "absent": [2]}]"#, &[][..]),
         (
             r#"[{"command": "cluster restart", "absent": [1]}]"#,
-            &[NODE_UNREACHABLE],
+            &[Kind::NodeUnreachable.id()],
         ),
         (
             r#"[{"command": "cluster restart", "absent": [2], "failure": "why"}]"#,
-            &[NODE_UNREACHABLE, PROCEDURE_UNFINISHED],
+            &[Kind::NodeUnreachable.id(), Kind::ProcedureUnfinished.id()],
         ),
     ] {
         scene.register(&[("procedures/n1", progress)]);
@@ -622,7 +621,7 @@ fn the_headline_says_no_service_only_if_phones_get_no_answer() {
     let units = &mut scene.agent("n1").units;
     (units[0].state, units[1].state) = ("healthy".into(), "unhealthy".into());
     assert_eq!(scene.headline(), "CRITICAL: no service - [unit-unhealthy]");
-    let overloaded = alarm(UNIT_OVERLOADED, &scene.agent("n1").units[0].name);
+    let overloaded = alarm(Kind::UnitOverloaded.id(), &scene.agent("n1").units[0].name);
     scene.agent("n1").notices.push(overloaded);
     assert!(scene.headline().starts_with("CRITICAL: no service"));
 
@@ -640,7 +639,7 @@ fn the_headline_promises_a_takeover_only_if_the_standbys_could_elect() {
     let expected = "DEGRADED: n1 is serving; no standby could take over - [replication-link-down]";
     assert_eq!(scene.headline(), expected);
     assert_eq!(crate::json(&scene.0)["nodes"][1]["could_take_over"], true);
-    let why = crate::internal::why_ready_is_not_enough(&crate::view::Cluster::of(&scene.0), &assess(&scene.0));
+    let why = crate::why_ready_is_not_enough(&crate::view::Cluster::of(&scene.0), &assess(&scene.0));
     assert_eq!(
         why.unwrap(),
         "You can switch over to n2 or n3. If n1 fails now, calls stop, because n2 and n3 cannot form a quorum."
@@ -685,11 +684,11 @@ fn a_node_without_peers_is_told_to_recover_only_if_it_may_have_lost_them() {
     scene.node("n1").agent = None;
     (scene.0.needs_agent, scene.0.active) = (false, String::new());
     scene.register(&[("procedures/n1", r#"[{"command": "setup"}]"#)]);
-    let ids = [NO_QUORUM, PROCEDURE_RUNNING];
+    let ids = [Kind::NoQuorum.id(), Kind::ProcedureRunning.id()];
     assert!(scene.gives(Health::Critical, &ids).advice.contains("holdfast recover"));
-    scene.node("n1").notices.push(alarm(NODE_REPLACED, ""));
-    scene.gives(Health::Critical, &[NODE_REPLACED, PROCEDURE_RUNNING]);
+    scene.node("n1").notices.push(alarm(Kind::NodeReplaced.id(), ""));
+    scene.gives(Health::Critical, &[Kind::NodeReplaced.id(), Kind::ProcedureRunning.id()]);
     scene.node("n1").notices.clear();
     NAMES.iter().for_each(|name| scene.node(name).sequenced = 0);
-    scene.gives(Health::Degraded, &[SETUP_WAITING, PROCEDURE_RUNNING]);
+    scene.gives(Health::Degraded, &[Kind::SetupWaiting.id(), Kind::ProcedureRunning.id()]);
 }

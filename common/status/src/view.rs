@@ -105,7 +105,6 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns the age of the oldest change that a node lacks as text, such as "over 5 s".
-    #[doc(hidden)]
     pub fn time_behind(&self, node: &Node<'_>) -> Option<String> {
         let link = self.lagging_link(node)?;
         let bound = if link.is_further_behind { "over " } else { "" };

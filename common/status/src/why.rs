@@ -6,10 +6,10 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_proto::UnitState;
 use holdfast_logging::escape::printable;
 use holdfast_placement::{Action, Claim, Decision, Facts, Finding, Grade, Intent, Node, Pin, Reason, Role, place};
 use holdfast_proto::control::UnitStatus;
-use holdfast_proto::internal::UnitState;
 use serde_json::{Value, json};
 
 use crate::absence::Absence;

@@ -95,7 +95,6 @@ pub fn refusal(status: &tonic::Status) -> String {
 }
 
 /// Leaves out the middle of a text that is too long for a status message, such as one with a user's path.
-#[doc(hidden)]
 pub fn abridge(text: &str) -> String {
     const END_CHARS: usize = 400;
     match text

@@ -100,7 +100,6 @@ impl Authority {
 
     /// Returns the credentials of a join token. They are valid for a day longer than the token, so that a node can
     /// still tell the caller that the token has expired.
-    #[doc(hidden)]
     pub fn certify_token(&self, name: &str, lifetime: std::time::Duration) -> Result<Pair> {
         let lifetime = Duration::try_from(lifetime).unwrap_or(Duration::MAX);
         self.certify_for(name, &[], lifetime.min(Duration::days(VALID_DAYS)) + Duration::DAY)

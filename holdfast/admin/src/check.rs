@@ -12,6 +12,9 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use holdfast_host::paths;
+use holdfast_logging::escape;
+use holdfast_status::words::{bytes, count};
 use anyhow::{Context as _, bail};
 use holdfast_storage::apply::Applier;
 use holdfast_storage::data;
@@ -31,8 +34,7 @@ use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{BLOCK, Ino, LogIndex};
 
 use crate::export::stopped_store::{files_changed_after, lock, redo};
-use crate::words::{bytes, count};
-use crate::{Observer, escape, paths};
+use crate::Observer;
 
 /// The directory in the store into which a repair moves the data files that belong to no inode.
 const ASIDE: &str = "set-aside";

@@ -4,9 +4,9 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use holdfast_logging::escape;
 use holdfast_config::ConfigError;
 
-use crate::escape;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -15,11 +15,12 @@ use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
+use holdfast_storage::open::kept::Kept;
+use holdfast_logging::escape;
 use anyhow::{Context, bail};
 use holdfast_beneath::RootedPath;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::{StoreError, chain};
-use holdfast_storage::internal::Kept;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::open::{self, Opened};
 use holdfast_storage::read_only::{self, CowDisk, CowMeta};
@@ -29,7 +30,7 @@ use stopped_store::{ReadOnlyDisk, ReadOnlyMeta, ReadOnlyStore, files_changed_aft
 pub use tree::Done;
 use tree::Tree;
 
-use crate::{Observer, escape, kept};
+use crate::{Observer, kept};
 
 /// Exports the store into the new or empty directory `out`. Returns what was written, and the log index that it
 /// corresponds to.

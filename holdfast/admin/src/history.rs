@@ -4,12 +4,12 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_monitoring::clock::Stopwatch;
 use holdfast_monitoring::events::Event;
 use holdfast_proto::events::events_client::EventsClient;
 use holdfast_proto::events::{Cursor, ReadRequest};
 
 use crate::client::{ANSWER_WITHIN, Daemon};
-use crate::clock::Stopwatch;
 use crate::error::Result;
 
 /// Reads the events so far, and then follows the new ones. `take` returns each event only once, even if it is revised

@@ -6,18 +6,17 @@
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_status::{Key, orders};
+use holdfast_logging::escape::printable;
+use holdfast_status::words::count;
 use holdfast_proto::control::waiting_orders_client::WaitingOrdersClient;
 use holdfast_proto::control::{Order, WaitingOrder};
-use holdfast_status::internal::Key;
-use holdfast_status::orders;
 use holdfast_status::view::Cluster;
 use tonic::{Code, Response, Streaming};
 
 use crate::client::Daemon;
 use crate::error::{Error, Result};
-use crate::escape::printable;
 use crate::outcome::Show;
-use crate::words::count;
 
 const POLL: Duration = Duration::from_millis(500);
 const ANNOUNCE_WITHIN: Duration = Duration::from_secs(10);

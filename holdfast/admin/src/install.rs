@@ -5,9 +5,10 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
+use holdfast_config::preflight::files::find_program;
+use holdfast_logging::escape;
 use anyhow::{Result, anyhow, ensure};
 use holdfast_config::{Config, Store, defaults};
-use holdfast_host::preflight::find_program;
 use holdfast_host::preflight::network::connect;
 use holdfast_host::{equipment, files, firewall, run, survey};
 use holdfast_proto::control::SharedFile;
@@ -15,7 +16,6 @@ use holdfast_system::systemctl;
 
 use crate::client::block_on;
 use crate::doctor::{self, Status};
-use crate::escape;
 use crate::nodes::Nodes;
 use crate::outcome::Show;
 

@@ -3,14 +3,15 @@
 
 use std::path::Path;
 
+use holdfast_storage::store::KeptRecord;
+use holdfast_status::words;
+use holdfast_monitoring::clock::Clock;
+use holdfast_storage::open::kept::Kept;
 use anyhow::Result;
 use holdfast_storage::disk::real::RealDisk;
-use holdfast_storage::internal::{Kept, KeptRecord};
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::store::identity::Identity;
 
-use crate::clock::Clock;
-use crate::words;
 
 pub(crate) type KeptStore = Kept<RealDisk, Rocks>;
 

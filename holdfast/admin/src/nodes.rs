@@ -4,6 +4,7 @@
 use std::error::Error as _;
 use std::time::Duration;
 
+use holdfast_status::words;
 use anyhow::{Context as _, Result, anyhow};
 use holdfast_config::Config;
 use holdfast_proto::control::control_client::ControlClient;
@@ -22,7 +23,6 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::client::{ANSWER_WITHIN, Daemon, identify, route};
-use crate::words;
 
 /// The time limit for a request that changes a node, which may wait for systemd to stop a service.
 pub(crate) const CHANGE_WITHIN: Duration = Duration::from_secs(300);
@@ -83,7 +83,6 @@ impl Nodes<'_> {
     }
 
     /// Writes files next to the node's configuration. Returns a sentence about where it keeps the previous ones.
-    #[doc(hidden)]
     pub async fn replace_files(&self, node: usize, files: Vec<SharedFile>) -> Result<Vec<String>> {
         // An older release ignores the flag. It then refuses the request, because the configuration in it is empty.
         let request = MigrateRequest {
@@ -95,7 +94,6 @@ impl Nodes<'_> {
     }
 
     /// Fails if the node has one of these files in a version that is not among them.
-    #[doc(hidden)]
     pub async fn ensure_known_files(&self, node: usize, versions: Vec<SharedFile>) -> Result<()> {
         let request = MigrateRequest {
             files: versions,
@@ -107,7 +105,6 @@ impl Nodes<'_> {
     }
 
     /// Stops and disables the node's services that become units in this future configuration.
-    #[doc(hidden)]
     pub async fn stop_new_services(&self, node: usize, text: String) -> Result<()> {
         let request = MigrateRequest {
             text,
@@ -160,7 +157,6 @@ impl Nodes<'_> {
         .await
     }
 
-    #[doc(hidden)]
     pub async fn review(&self, request: ReviewRequest) -> Result<Reviewed> {
         let request = async |to| {
             let mut answers = RetentionClient::new(to).review(request).await?.into_inner();

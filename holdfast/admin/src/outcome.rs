@@ -4,16 +4,16 @@
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_status::{Kind, Key};
+use holdfast_monitoring::clock::Stopwatch;
+use holdfast_proto::UnitState;
+use holdfast_logging::escape::printable;
 use holdfast_proto::control::reach_check::State as Reach;
 use holdfast_proto::control::{AgentReport, Notice, Role, UnitStatus};
-use holdfast_status::Kind;
-use holdfast_status::internal::{Key, UnitState};
 use holdfast_status::view::Cluster;
 
 use crate::client::Daemon;
-use crate::clock::Stopwatch;
 use crate::error::{Error, Result};
-use crate::escape::printable;
 
 pub const POLL: Duration = Duration::from_millis(200);
 /// How long a good state must last. The peers' reports lag, and a program may exit right after its start.
@@ -85,7 +85,6 @@ impl Waiter {
 
     /// Returns a waiter that waits up to `START_WITHIN` while something is starting, and for `patience` while nothing
     /// is.
-    #[doc(hidden)]
     pub fn for_start(patience: Duration) -> Self {
         Self {
             stalled_max: patience,
@@ -94,7 +93,6 @@ impl Waiter {
     }
 
     /// Like `for_start`, but without any limit while something is under way.
-    #[doc(hidden)]
     pub fn for_move(patience: Duration) -> Self {
         Self {
             stalled_max: patience,

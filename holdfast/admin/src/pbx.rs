@@ -12,14 +12,15 @@
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_status::{Kind, Key};
+use holdfast_monitoring::clock::Stopwatch;
+use holdfast_catalog::{Finding, Findings};
+use holdfast_proto::UnitState;
 use holdfast_config::Config;
 use holdfast_proto::control::{AgentReport, ClusterStatus, Notice};
-use holdfast_status::Kind;
-use holdfast_status::internal::{Finding, Findings, Key, UnitState};
 use holdfast_status::view::Cluster;
 
 use crate::client::Daemon;
-use crate::clock::Stopwatch;
 use crate::error::{Error, Result};
 use crate::nodes::Nodes;
 use crate::outcome::{POLL, Show, State, Waiter, is_healthy, service};

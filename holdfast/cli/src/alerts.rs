@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_status::Key;
+use holdfast_admin::client::Daemon;
 use anyhow::ensure;
 use clap::Subcommand;
-use holdfast_daemon::report::internal::Key;
 use holdfast_proto::events::TestRequest;
 use holdfast_proto::events::alerts_client::AlertsClient;
 
-use crate::local::{Daemon, Target, block_on};
+use crate::local::{Target, block_on};
 use crate::output;
 
 /// This is longer than the highest allowed `alerts.timeout_ms`, for which the daemon may wait for a receiver.

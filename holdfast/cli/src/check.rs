@@ -9,15 +9,16 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use holdfast_admin::client::Daemon;
+use holdfast_admin::error::Result;
+use holdfast_logging::escape::printable;
+use holdfast_status::words::{bytes, count};
 use clap::Args;
 use holdfast_proto::control::check_event::Event;
 use holdfast_proto::control::{CheckDifference, CheckProgress, CheckRequest, CheckVerdict};
 use serde_json::json;
 
-use crate::error::Result;
-use crate::escape::printable;
-use crate::local::{Daemon, Target, block_on};
-use crate::words::{bytes, count};
+use crate::local::{Target, block_on};
 use crate::{output, progress};
 
 /// The time limit for the daemon's next event. Each node reads a few MiB between two events.

@@ -1,7 +1,6 @@
 //! The subcommands, and the exit code of each when it fails.
 
 pub mod generate;
-#[doc(hidden)]
 pub mod groups;
 
 use std::path::PathBuf;
@@ -10,10 +9,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use crate::local::Target;
-use crate::{
-    check, classes, configure, doctor, export, health, import, init, node, operate, recover, scrub, serve, status,
-    switchover, validate,
-};
+use crate::{check, classes, configure, doctor, export, health, import, init, node, operate, recover, scrub, status, switchover, validate};
 
 const HELP: &str = "\
 Examples:
@@ -195,7 +191,7 @@ impl Command {
             Self::Cluster(command) => command.run()?,
             Self::Procedure(command) => command.run()?,
             Self::Init(init) => init.run()?,
-            Self::Serve { config } => serve::run(holdfast_config::load(&config)?)?,
+            Self::Serve { config } => holdfast_daemon::run(holdfast_config::load(&config)?)?,
             Self::Status(status) => return Ok(status.run()?),
             Self::Health(health) => return Ok(health.run()?),
             Self::Why(why) => why.run()?,
@@ -237,7 +233,6 @@ impl Command {
 
     /// Returns true if the command may run a procedure. It then runs in a worker process that can outlive its terminal
     /// (see `background`).
-    #[doc(hidden)]
     pub fn may_run_procedure(&self) -> bool {
         use crate::backup::Backup;
         match self {

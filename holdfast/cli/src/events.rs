@@ -3,14 +3,15 @@
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_admin::client::Daemon;
+use holdfast_monitoring::clock::Clock;
+use holdfast_logging::escape::printable;
+use holdfast_admin::error::{Error, Result};
+use holdfast_monitoring::events::{Event, file, kind, time};
 use clap::Args;
 use holdfast_admin::history::Feed;
-use holdfast_daemon::escape::printable;
-use holdfast_daemon::events::{Event, file, kind, time};
 
-use crate::clock::Clock;
-use crate::error::{Error, Result};
-use crate::local::{Daemon, Target, block_on};
+use crate::local::{Target, block_on};
 use crate::output::{self, Reader};
 
 /// How long `--follow` waits for a new event in one request, and between two attempts to reconnect.

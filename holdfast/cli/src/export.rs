@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use holdfast_logging::escape;
 use anyhow::bail;
 
-use crate::escape;
 use crate::output::{Terminal, print};
 
 /// Extracts the files into `out` and prints a summary. It fails if anything could not be exported.
@@ -23,7 +23,7 @@ pub fn run(config: &holdfast_config::Config, out: &Path) -> anyhow::Result<()> {
         done.bytes
     ))?;
     if done.problems > 0 {
-        let problems = crate::words::count(done.problems, "problem");
+        let problems = holdfast_status::words::count(done.problems, "problem");
         bail!("the export has {problems}, listed above; another node's store may have the missing data");
     }
     Ok(())

@@ -1,11 +1,11 @@
 //! Fuzz targets for `tests/fuzz/`. They check that any input from another node, a file or the operator is either shown
 //! or refused, without a panic. This module is compiled only for fuzzing and tests.
 
-use crate::clock::Clock;
 use crate::node::token;
 use crate::status;
 #[cfg(fuzzing)]
 pub use holdfast_daemon::fuzzing::answers;
+use holdfast_monitoring::clock::Clock;
 use holdfast_proto::control::{ClusterStatus, JoinToken, NodeStatus, PeerView, Role};
 use prost::Message as _;
 
@@ -28,7 +28,7 @@ pub fn status(data: &[u8]) {
         offset_s: 3600,
     };
     assert!(!status::text(&cluster, &clock).is_empty());
-    assert!(status::json(&cluster).is_object());
+    assert!(holdfast_status::json(&cluster).is_object());
 }
 
 /// Parses the input as the files in the store's directory that record the scrub's position and the last leader.
@@ -36,7 +36,7 @@ pub fn notes(data: &[u8]) {
     #[cfg(fuzzing)]
     holdfast_daemon::fuzzing::scrub_record(data);
     if let Ok(heard) = serde_json::from_slice(data) {
-        assert!(!holdfast_admin::internal::describe_last_heard("n1", Some(heard)).is_empty());
+        assert!(!holdfast_admin::recover::describe_last_heard("n1", Some(heard)).is_empty());
     }
 }
 

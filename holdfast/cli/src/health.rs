@@ -2,11 +2,11 @@
 
 use std::process::ExitCode;
 
+use holdfast_status::Assessment;
+use holdfast_admin::error::Result;
+use holdfast_logging::escape::printable;
 use clap::Args;
-use holdfast_daemon::escape::printable;
-use holdfast_daemon::report::{self, Assessment};
 
-use crate::error::Result;
 use crate::local::Target;
 use crate::{output, status};
 
@@ -36,17 +36,17 @@ impl Health {
     pub fn run(self) -> Result<ExitCode> {
         let (code, line) = match status::fetch(&self.target) {
             Ok(status) => {
-                let assessment = report::assess(&status);
+                let assessment = holdfast_status::assess(&status);
                 let code = match assessment.health {
-                    report::Health::Ok => 0,
-                    report::Health::Degraded => 1,
-                    report::Health::Critical => 2,
+                    holdfast_status::Health::Ok => 0,
+                    holdfast_status::Health::Degraded => 1,
+                    holdfast_status::Health::Critical => 2,
                 };
-                (code, report::headline(&status, &assessment) + &details(&assessment))
+                (code, holdfast_status::headline(&status, &assessment) + &details(&assessment))
             }
             Err(error) => (
                 UNKNOWN,
-                format!("UNKNOWN: [{}] {error}", report::catalog::DAEMON_UNREACHABLE),
+                format!("UNKNOWN: [{}] {error}", holdfast_status::Kind::DaemonUnreachable.id()),
             ),
         };
         // Nagios takes whatever follows a vertical bar for performance data.
@@ -59,7 +59,7 @@ impl Health {
 /// verdict.
 fn details(assessment: &Assessment) -> String {
     let problems = assessment.problems.iter();
-    let mut problems = problems.filter(|problem| problem.severity > report::Severity::Info);
+    let mut problems = problems.filter(|problem| problem.severity > holdfast_status::Severity::Info);
     let Some(worst) = problems.next() else {
         return String::new();
     };

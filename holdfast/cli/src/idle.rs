@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use holdfast_admin::error::Result;
 use clap::Args;
 use holdfast_admin::idle;
-pub(crate) use holdfast_admin::idle::Interrupts;
+use holdfast_admin::idle::Interrupts;
 
-use crate::error::Result;
 use crate::interruption;
 use crate::local::Target;
 use crate::output::say;

@@ -8,20 +8,21 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
+use holdfast_logging::escape;
+use holdfast_status::{Key, Kind, procedures};
+use holdfast_host::jobs::Left;
+use holdfast_host::leaving;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_config::binds::{Mounts, read_list};
 use holdfast_config::defaults;
-use holdfast_daemon::host::leaving::{self, Left};
-use holdfast_daemon::report::internal::Key;
-use holdfast_daemon::report::{Kind, procedures};
 use holdfast_proto::control::{NodeStatus, NodeStatusRequest, Role};
 use holdfast_system::{jobs, mounts};
 use rustix::fs::statvfs;
 use rustix::process::{Pid, getppid};
 
-use crate::escape;
-use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
+use crate::local::{Target, block_on};
 
 /// The exit code for a failure of `if-active` itself. With this code, systemd's `ExecCondition=` fails a unit instead
 /// of skipping it.

@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
+use holdfast_admin::error::{Error, Result};
 use clap::Args;
 use holdfast_proto::control::NodeStatusRequest;
 
-use crate::error::{Error, Result};
-use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
+use crate::local::{Target, block_on};
 use crate::output::{Terminal, print};
 
 const HELP: &str = "\

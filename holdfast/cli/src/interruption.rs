@@ -5,11 +5,12 @@
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_status::words;
+use holdfast_admin::client::Daemon;
+use holdfast_status::view::Cluster;
 use holdfast_admin::idle::Interrupts;
-use holdfast_daemon::report::view::Cluster;
 
-use crate::local::Daemon;
-use crate::{output, words};
+use crate::output;
 
 const CANCEL_WITHIN: Duration = Duration::from_secs(5);
 

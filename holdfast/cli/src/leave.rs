@@ -2,17 +2,18 @@
 
 use std::path::PathBuf;
 
+use holdfast_host::services::ADDRESS;
+use holdfast_status::words;
+use holdfast_host::local_directories::{binds, links};
+use holdfast_logging::escape;
 use anyhow::Result;
 use clap::Args;
 use holdfast_admin::procedures::{Ended, leave};
 use holdfast_config::defaults;
-use holdfast_daemon::host::services::ADDRESS;
 use holdfast_host::leaving::replaced_names;
-use holdfast_host::migration::{binds, links};
 
 use crate::output::say;
 use crate::procedure::{Flags, Screen, ensure_session_survives};
-use crate::{escape, words};
 
 /// End the cluster, and keep the PBX on this server with its current data and its address. This interrupts calls once
 ///

@@ -12,8 +12,6 @@ pub mod check;
 pub mod classes;
 mod cluster;
 pub mod command;
-#[doc(hidden)]
-pub mod compat;
 pub mod configure;
 pub mod doctor;
 pub mod drill;
@@ -22,7 +20,6 @@ pub mod events;
 pub mod export;
 mod follower;
 #[cfg(any(test, fuzzing))]
-#[doc(hidden)]
 pub mod fuzzing;
 pub mod health;
 pub mod idle;
@@ -45,7 +42,6 @@ pub mod recover;
 mod retention;
 
 pub mod scrub;
-pub mod serve;
 mod setup;
 mod signals;
 pub mod snapshot;
@@ -55,16 +51,7 @@ pub mod validate;
 mod wait;
 mod why;
 
-/// Items that only the `holdfast` binary uses.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::background::become_worker;
-    pub use crate::follower::follow;
-}
 
+pub use follower::follow;
+pub use background::become_worker;
 pub use command::generate;
-#[doc(hidden)]
-pub use compat::bar;
-pub use holdfast_admin::{authority, error};
-use holdfast_daemon::escape;
-pub use holdfast_daemon::{clock, words};

@@ -2,12 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use holdfast_admin::error::Result;
 use clap::Args;
 pub(crate) use holdfast_admin::client::block_on as run;
-pub use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
 use holdfast_config::{ConfigError, defaults};
 
-use crate::error::Result;
 use crate::output;
 
 /// Which daemon is meant.

@@ -11,18 +11,20 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use holdfast_host::old_data::aside;
+use holdfast_logging::escape;
+use holdfast_config::binds::resolve_parent;
+use holdfast_host::local_directories::{binds, links};
+use holdfast_host::{mounts, shell_line};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
+use holdfast_admin::profile::Profile as Definition;
 use holdfast_admin::migrate::{Data, projects};
 use holdfast_admin::procedures::Ended;
 use holdfast_admin::procedures::migrate::{Migration, NAME, add_directories, convert_links};
-use holdfast_admin::{import, internal, timers};
-use holdfast_config::preflight::files::resolve_parent;
+use holdfast_admin::{import, timers};
 use holdfast_config::{ClassRule, Config, Unit, defaults, edit, text};
-use holdfast_daemon::host::migration::{aside, binds, links};
-use holdfast_daemon::host::mounts;
 use holdfast_host::procedures::OLD_MIGRATION_MARKER;
-use holdfast_host::shell_line;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_system::mounts::Mount;
 
@@ -30,7 +32,7 @@ use self::discovery::{Discovery, Questions};
 use crate::init::{Placeholders, Profile, addresses, parse};
 use crate::output::say;
 use crate::procedure::{Flags, Screen, ensure_session_survives};
-use crate::{cluster, escape, local, question};
+use crate::{cluster, local, question};
 
 /// Take a running PBX into the cluster, on the server where it runs. This interrupts calls once
 ///
@@ -81,7 +83,7 @@ pub struct Migrate {
     config: PathBuf,
     /// What `--profile` means on this server.
     #[arg(skip)]
-    profile: Option<internal::Profile>,
+    profile: Option<Definition>,
 }
 
 #[derive(Args)]
@@ -191,7 +193,7 @@ impl Migrate {
         }
         if self.pbx.from_links {
             let has_links = |unit: &Unit| !unit.links.is_empty();
-            self.profile = internal::Profile::of_units(&config.units);
+            self.profile = Definition::of_units(&config.units);
             let discovery = self.discovery(config.units.clone());
             let mut discovered = self.named()?;
             if config.units.iter().any(has_links) {
@@ -212,7 +214,7 @@ impl Migrate {
         self.profile = match self.pbx.profile {
             Some(profile) => {
                 profile.note_ambiguity();
-                Some(internal::Profile::load_installed(&profile.source())?)
+                Some(Definition::load_installed(&profile.source())?)
             }
             None => None,
         };
@@ -220,7 +222,7 @@ impl Migrate {
         let required = self
             .profile
             .as_ref()
-            .map_or_else(|| self.units(), internal::Profile::required_units)?;
+            .map_or_else(|| self.units(), Definition::required_units)?;
         let data = &self.data(&config, &parse_units(&config, &required)?)?;
         // The optional units depend on which services run, and that changes when the procedure undoes an interrupted
         // migration. So each callback below determines the units anew.
@@ -289,15 +291,15 @@ impl Migrate {
                 "DRBD still holds it. To release it, run `umount {kept}` here, then `drbdadm down all` on each node."
             ))?;
         }
-        for notice in holdfast_daemon::host::survey::of_server(&holdfast_config::load(&self.config)?) {
+        for notice in holdfast_host::survey::of_server(&holdfast_config::load(&self.config)?) {
             say(&escape::printable(&format!(
                 "WARNING: {}. {}",
                 notice.what, notice.advice
             )))?;
         }
         let config = holdfast_config::load(&self.config)?;
-        let status = local::run(internal::settled_status(&config))?;
-        for lack in internal::lacks(&config, Some(&status)) {
+        let status = local::run(holdfast_admin::pbx::settled_status(&config))?;
+        for lack in holdfast_admin::doctor::lacks(&config, Some(&status)) {
             say(&format!("{} {}", lack.what, lack.advice))?;
         }
         say("Make a test call, then test a failover with `holdfast drill`.")?;
@@ -424,7 +426,7 @@ impl Migrate {
         for line in self
             .profile
             .iter()
-            .filter_map(internal::Profile::note)
+            .filter_map(Definition::note)
             .flat_map(str::lines)
         {
             say(&escape::printable(line))?;
@@ -473,7 +475,7 @@ impl Migrate {
         let of_profile = self
             .profile
             .as_ref()
-            .map(internal::Profile::classes)
+            .map(Definition::classes)
             .unwrap_or_default();
         // Classes are discovered only for a PBX whose directories are bound. Its profile's take the place of PortSIP's.
         let (text, config) = if discovered.is_some() && !of_profile.is_empty() {

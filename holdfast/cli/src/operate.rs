@@ -13,23 +13,22 @@ pub(crate) mod vip;
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_status::{Kind, Key};
+use holdfast_admin::pbx::{is_working, obstacle_to_start, surveyed_status, wait_until_running, wait_until_stopped};
+use holdfast_logging::escape::printable;
+use holdfast_admin::idle::Interrupts;
+use holdfast_admin::error::{Error, Result};
+use holdfast_admin::client::Daemon;
+use holdfast_status::view::Cluster;
 use clap::{Args, Subcommand};
-use holdfast_admin::internal::{
-    is_working, obstacle_to_start, surveyed_status, wait_until_running, wait_until_stopped,
-};
 use holdfast_admin::outcome::{State, Waiter};
 use holdfast_admin::procedures::upgrade;
-use holdfast_daemon::report::Kind;
-use holdfast_daemon::report::internal::Key;
-use holdfast_daemon::report::view::Cluster;
 use holdfast_placement::{Reason, place};
 use holdfast_proto::control::{AgentReport, ClusterStatus, NodeStatus, Notice, OrderRequest, Orders, Role};
 
-use crate::error::{Error, Result};
-use crate::escape::printable;
-use crate::idle::{Interrupts, WhenIdle};
+use crate::idle::WhenIdle;
 use crate::interruption;
-use crate::local::{Daemon, Target, block_on};
+use crate::local::{Target, block_on};
 use crate::outcome::WaitForPbx;
 use crate::output::say;
 
@@ -75,7 +74,6 @@ pub enum Pbx {
         after_help = "Examples:\n  holdfast pbx local\n  holdfast pbx local --copy /usr/share/asterisk/sounds\n  holdfast pbx local --dismiss --node n2"
     )]
     Local(local_files::Local),
-    #[doc(hidden)]
     #[command(skip)]
     Restart(Target),
 }
@@ -280,7 +278,7 @@ pub fn clear(target: &Target) -> Result<()> {
     block_on(give(target, &[(Key::Clear, true)]))?;
     // Clearing accepts these problems for good. Name them, because the operator may have run the command for another
     // reason.
-    for problem in holdfast_daemon::report::assess(&status).problems {
+    for problem in holdfast_status::assess(&status).problems {
         if [Kind::PortMissing, Kind::ServerDiffers, Kind::VipRoutesDiffer]
             .iter()
             .any(|kind| problem.id == *kind)

@@ -5,11 +5,11 @@
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
+use holdfast_admin::error::Error;
+use holdfast_logging::escape::printable;
 use anyhow::{Context as _, Result, ensure};
 
 use crate::background::detached;
-use crate::error::Error;
-use crate::escape::printable;
 use crate::output::complain;
 
 /// Returns true if the answers come from a terminal. A detached worker (see `background`) gets them from its follower.

@@ -4,19 +4,20 @@
 //! There are two separate confirmations. One is for the period `archive.keep_for`, after which a recording is deleted
 //! everywhere. The other is for the rules that delete local files and kept versions (`DeletionRules`).
 
+use holdfast_recordings::DeletionRules;
+use holdfast_status::{Key, words};
+use holdfast_admin::client::Daemon;
+use holdfast_status::view::Cluster;
 use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_admin::nodes::Nodes;
 use holdfast_config::Config;
-use holdfast_daemon::report::internal::Key;
-use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::recordings::{ReviewRequest, Reviewed};
-use holdfast_recordings::internal::DeletionRules;
 
-use crate::local::{self, Daemon, Target};
+use crate::local::{self, Target};
 use crate::output::say;
 use crate::procedure::config_file;
-use crate::{question, words};
+use crate::question;
 
 /// Show how many recordings `archive.keep_for` deletes, and confirm it. This works on any node
 ///

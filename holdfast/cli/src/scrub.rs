@@ -3,13 +3,14 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use holdfast_admin::client::Daemon;
+use holdfast_admin::error::Result;
+use holdfast_logging::escape::printable;
+use holdfast_status::words::{bytes, count};
 use clap::Args;
 use holdfast_proto::control::{Scrub as State, ScrubRequest};
 
-use crate::error::Result;
-use crate::escape::printable;
-use crate::local::{Daemon, Target, block_on};
-use crate::words::{bytes, count};
+use crate::local::{Target, block_on};
 use crate::{output, progress};
 
 const EVENT_WITHIN: Duration = Duration::from_secs(60);

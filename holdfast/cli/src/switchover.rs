@@ -1,11 +1,13 @@
 //! `holdfast switchover`: asks for a planned change of the active node and shows its steps.
 
+use holdfast_admin::idle::Interrupts;
+use holdfast_admin::error::Result;
+use holdfast_admin::client::Daemon;
 use clap::Args;
 use holdfast_proto::control::SwitchoverRequest;
 
-use crate::error::Result;
-use crate::idle::{Interrupts, WhenIdle};
-use crate::local::{Daemon, Target, block_on};
+use crate::idle::WhenIdle;
+use crate::local::{Target, block_on};
 use crate::outcome::WaitForPbx;
 use crate::output::say;
 

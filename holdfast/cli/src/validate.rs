@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
+use holdfast_host::{preflight, exposure};
+use holdfast_admin::error::Result;
+use holdfast_logging::escape;
+use holdfast_status::words::count;
 use holdfast_config::tls_files::first_end;
 use holdfast_config::{Config, Review, Severity};
-use holdfast_daemon::{escape, preflight};
-use holdfast_host::exposure;
 
-use crate::error::Result;
 use crate::output;
-use crate::words::count;
 
 /// Validates a file and returns its first error, if it has one.
 pub fn run(file: &Path) -> Result<()> {

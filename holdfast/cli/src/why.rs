@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use holdfast_admin::client::Daemon;
+use holdfast_logging::escape::printable;
+use holdfast_status::why::Explanation;
+use holdfast_status::view::Cluster;
+use holdfast_monitoring::events::{Event, time};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args;
 use holdfast_admin::history::Feed;
-use holdfast_daemon::events::{Event, time};
-use holdfast_daemon::report::view::Cluster;
-use holdfast_daemon::report::why::Explanation;
 
-use crate::escape::printable;
-use crate::local::{Daemon, Target, block_on};
+use crate::local::{Target, block_on};
 use crate::output;
 
 const HELP: &str = "\

@@ -4,7 +4,7 @@ pub(crate) mod call_records;
 
 use crate::live::class_rules;
 use crate::local::LocalNode;
-use crate::paths::path;
+use holdfast_host::paths::path;
 use bytes::Bytes;
 use holdfast_proto::control::{Classes, ConfiguredClass, GivenClass};
 use holdfast_storage::RealStore;
@@ -39,7 +39,7 @@ pub(crate) fn list(local: &LocalNode) -> Result<Classes, ReadError> {
             Err(error) => return Err(error),
         };
         configured.push(ConfiguredClass {
-            path: crate::escape::path(&rule.path),
+            path: holdfast_logging::escape::path(&rule.path),
             class: rule.class.clone(),
             is: actual_class,
         });

@@ -7,7 +7,7 @@ use crate::peers::{Peers, admit, calling_peer_id};
 use crate::repair::Repairer;
 use crate::status::Sources;
 use crate::sync::blocking;
-use crate::{check, classes, host, status};
+use crate::{check, classes, status};
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::control_server::Control;
 use holdfast_proto::control::{
@@ -101,7 +101,7 @@ impl Control for ControlService {
         calling_peer_id(&self.local, &request, None)?;
         let file = self.local.config.file.clone();
         let read = move || {
-            let mut configuration = host::files::configuration(&file)?;
+            let mut configuration = holdfast_host::files::configuration(&file)?;
             configuration.files.extend(holdfast_host::backup_key::files(&file));
             anyhow::Ok(configuration)
         };

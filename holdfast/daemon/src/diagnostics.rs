@@ -4,6 +4,7 @@
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 
+use holdfast_host::preflight::network::{connect, route_mtu};
 use holdfast_proto::diagnostics::diagnostics_server::Diagnostics;
 use holdfast_proto::diagnostics::{Attempt, ConnectBackAnswer, ConnectBackRequest, LocateRequest, Location};
 use tonic::{Request, Response, Status};
@@ -11,7 +12,6 @@ use tonic::{Request, Response, Status};
 use crate::local::LocalNode;
 use crate::peers::admit;
 use crate::peers::calling_peer_id;
-use crate::preflight::network::{connect, route_mtu};
 
 #[derive(Clone)]
 pub(crate) struct DiagnosticsService(pub(crate) Arc<LocalNode>);

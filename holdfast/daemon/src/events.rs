@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_monitoring::Monitor;
-pub use holdfast_monitoring::events::{Event, file, kind, time};
 use holdfast_proto::events::events_client::EventsClient;
 use holdfast_proto::events::events_server::Events;
 use holdfast_proto::events::{ReadRequest, ReadResponse};

@@ -1,8 +1,8 @@
 //! Records the last known leader on disk as soon as the cluster has no leader.
 
 use crate::local::LocalNode;
-pub use holdfast_host::internal::LastHeard;
-use holdfast_monitoring::internal::next_turn;
+use holdfast_host::last_heard::LastHeard;
+use holdfast_monitoring::cadence::next_turn;
 use holdfast_replicator::runtime::clock::unix_ms;
 use std::sync::Arc;
 use std::time::Duration;

@@ -18,7 +18,6 @@ mod drill;
 pub mod events;
 mod exits;
 #[cfg(any(test, fuzzing))]
-#[doc(hidden)]
 pub mod fuzzing;
 pub mod host;
 mod integrity;
@@ -55,23 +54,16 @@ mod timeline;
 mod waiting;
 mod wiring;
 
-pub use holdfast_host::{paths, preflight};
-pub use holdfast_logging::escape;
-pub use holdfast_monitoring::clock;
-pub use holdfast_status::{self as report, words};
+pub use invitation::token_name;
+pub use invitation::Invitation;
 
-/// The items that only other Holdfast crates use. The compatibility promise excludes them.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::invitation::{Invitation, token_name};
-}
 
+use holdfast_replicator::runtime::{lock_code, lock_stack};
 use anyhow::Context as _;
 use holdfast_config::Config;
 use holdfast_monitoring::Monitor;
 use holdfast_replicator::Replica;
 use holdfast_replicator::error::ReplicaError;
-use holdfast_replicator::internal::{lock_code, lock_stack};
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::resync::OldState;
 use holdfast_replicator::runtime::clock::boottime_ms;

@@ -6,6 +6,7 @@ use crate::orders::Register;
 use crate::peers::Peers;
 use crate::peers::within;
 use crate::sync::blocking;
+use holdfast_replicator::register::{keys, Environment as _};
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::places_server::Places;
@@ -13,9 +14,7 @@ use holdfast_proto::control::{
     ChangeAnswer, ChangeRequest, ClusterStatusRequest, Members, NodeStatus, NodeStatusRequest, PeerView,
 };
 use holdfast_replicator::NodeId;
-use holdfast_replicator::internal::keys;
 use holdfast_replicator::membership::{self, ChangeRefusal, Spread};
-use holdfast_replicator::register::Environment as _;
 use holdfast_replicator::runtime::clock::boottime_ms;
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_status::orders::{is_cleared, merge};
+use holdfast_status::{Key, Record};
 use holdfast_proto::control::NodeStatus;
 use holdfast_proto::control::operator_client::OperatorClient;
 use holdfast_proto::control::{Order, Orders};
@@ -18,8 +20,6 @@ use tokio::sync::watch;
 use crate::local::LocalNode;
 use crate::peers::PeerError;
 use crate::peers::Peers;
-use holdfast_status::internal::{Key, Record};
-pub use holdfast_status::orders::*;
 
 const STORED_WITHIN: Duration = Duration::from_secs(2);
 const PEER_WITHIN: Duration = Duration::from_millis(2500);

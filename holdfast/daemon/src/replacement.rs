@@ -4,11 +4,11 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use holdfast_monitoring::internal::next_turn;
-use holdfast_proto::internal::joining::joining_server::Joining;
-use holdfast_proto::internal::joining::{Credentials, RedeemRequest};
-use holdfast_replicator::internal::{key_fingerprint, keys};
-use holdfast_replicator::register::Environment as _;
+use holdfast_proto::joining::joining_server::Joining;
+use holdfast_proto::joining::{Credentials, RedeemRequest};
+use holdfast_replicator::register::{keys, Environment as _};
+use holdfast_monitoring::cadence::next_turn;
+use holdfast_replicator::runtime::net::key_fingerprint;
 use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::runtime::net::tls::node_name;
 use tonic::{Request, Response, Status};

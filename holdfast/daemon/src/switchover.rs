@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_status::{Key, software};
 use holdfast_placement::{Facts, Finding, Findings, Node, Reason, Switchover, place};
 use holdfast_proto::control::{NodeStatus, SwitchoverEvent, SwitchoverRequest};
 use holdfast_replicator::node::SwitchoverError;
 use holdfast_replicator::runtime::clock::boottime_ms;
-use holdfast_status::internal::Key;
-use holdfast_status::software;
 use tokio::sync::mpsc;
 use tonic::Status;
 

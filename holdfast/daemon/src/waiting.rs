@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use holdfast_status::Key;
 use holdfast_proto::control::waiting_orders_server::WaitingOrders;
 use holdfast_proto::control::{Order, Orders, WaitingOrder};
 use holdfast_replicator::register::{self, Environment as _};
-use holdfast_status::internal::Key;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};

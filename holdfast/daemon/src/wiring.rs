@@ -6,6 +6,10 @@
 use std::sync::Arc;
 use std::sync::Mutex;
 
+use holdfast_proto::backups::holds_server::HoldsServer;
+use holdfast_proto::local_files::local_files_server::LocalFilesServer;
+use holdfast_status::Key;
+use holdfast_proto::joining::joining_server::JoiningServer;
 use holdfast_monitoring::Monitor;
 use holdfast_monitoring::panics::{essential, restarting};
 use holdfast_monitoring::role_events;
@@ -22,8 +26,6 @@ use holdfast_proto::copy::copy_server::CopyServer;
 use holdfast_proto::diagnostics::diagnostics_server::DiagnosticsServer;
 use holdfast_proto::failover::drill_server::DrillServer;
 use holdfast_proto::failover::exits_server::ExitsServer;
-use holdfast_proto::internal::joining::joining_server::JoiningServer;
-use holdfast_proto::internal::local_files::local_files_server::LocalFilesServer;
 use holdfast_proto::recordings::recordings_server::RecordingsServer;
 use holdfast_proto::recordings::retention_server::RetentionServer;
 use holdfast_proto::recovery::founding_server::FoundingServer;
@@ -72,8 +74,6 @@ use crate::{
     software, space, status,
 };
 use holdfast_proto::control::waiting_orders_server::WaitingOrdersServer;
-use holdfast_proto::internal::backups::holds_server::HoldsServer;
-use holdfast_status::internal::Key;
 
 /// Creates the parts that tasks and services share. They are returned as `Sources`, because the node's status is built
 /// from them. Status does not read the repairer, so that is returned separately.

@@ -55,7 +55,7 @@ pub fn prepare_parents(copy: &RootedPath, parents: &[Access]) -> io::Result<()> 
     {
         Some((open, _)) if is_public(&of_parents(copy)?) => Err(io::Error::other(format!(
             "every user may enter {}, unlike on the node with the original. Close it with `chmod o-rx`",
-            crate::escape::path(open.path())
+            holdfast_logging::escape::path(open.path())
         ))),
         _ => Ok(()),
     }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::preflight::files::find_program;
 use holdfast_proto::setup::backup_settings::Stage;
@@ -11,7 +12,7 @@ use holdfast_system::{Limit, Program, systemctl};
 
 use crate::files::SYSTEMD;
 use crate::services::write_file;
-use crate::{ANSWER_WITHIN, SETTINGS_FILE, escape};
+use crate::{ANSWER_WITHIN, SETTINGS_FILE};
 
 pub const PASSWORD_FILE: &str = "backup.password";
 const TIMER: &str = "holdfast-backup.timer";
@@ -77,7 +78,6 @@ fn schedule_file() -> PathBuf {
 }
 
 /// Returns the schedule that an earlier setup has written.
-#[doc(hidden)]
 pub fn installed_calendar() -> Option<String> {
     let text = fs::read_to_string(schedule_file()).ok()?;
     text.lines()

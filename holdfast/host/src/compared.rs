@@ -10,6 +10,7 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Component, Path, PathBuf};
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, ConfigError};
@@ -17,7 +18,7 @@ use holdfast_proto::software::{Access, Entry, Files, Tree, Written};
 use holdfast_system::{links, readers};
 use rustix::fs::{FileType, OFlags, RenameFlags};
 
-use crate::{access, escape, run};
+use crate::{access, run};
 
 /// The limit on the total size of the files that are read from one node, which must fit into one gRPC message.
 const BYTES_MAX: usize = 3 << 20;
@@ -73,7 +74,6 @@ pub fn is_equal(one: &Entry, other: &Entry) -> bool {
 }
 
 /// Returns true if the same users can read and run the two entries. The permissions of a link mean nothing.
-#[doc(hidden)]
 pub fn has_same_readers(one: &Entry, other: &Entry) -> bool {
     let describe = |entry: &Entry| readers::describe(entry.mode, entry.uid, entry.gid);
     kind(one) == FileType::Symlink || describe(one) == describe(other)
@@ -211,7 +211,6 @@ pub(crate) fn is_present(tree: &Tree) -> bool {
 }
 
 /// Returns a directory that does not exist yet, for the files that one command replaces.
-#[doc(hidden)]
 pub fn place_for_replaced(config: &Config) -> Result<RootedPath> {
     let replaced = RootedPath::open_root(&config.file.with_file_name(""))?.join(REPLACED);
     let mut numbered = (1..).map(|number: u32| replaced.join(number.to_string()));

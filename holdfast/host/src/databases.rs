@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use holdfast_logging::escape;
 use holdfast_config::Config;
 use holdfast_system::processes::Process;
 
 use crate::local_directories::list;
 use crate::services::{self, properties};
-use crate::{escape, files, output};
+use crate::{files, output};
 
 pub const MYSQL_DATA: &str = "/var/lib/mysql";
 const MYSQL_SETTINGS: [&str; 3] = ["/etc/my.cnf", "/etc/my.cnf.d", "/etc/mysql"];

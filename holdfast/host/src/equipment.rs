@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use holdfast_status::words;
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
 use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, Unit, UnitControl};
@@ -16,7 +18,7 @@ use crate::files::entries;
 use crate::firewall::{self, Firewall};
 use crate::jobs::FUSIONPBX_JOBS;
 use crate::old_data::aside;
-use crate::{compared, escape, output, run, words};
+use crate::{compared, output, run};
 
 const SERVICES: &str = "/etc/firewalld/services";
 /// An existing firewalld zone is never replaced, because it may be what lets the operator or the other nodes connect.

@@ -6,11 +6,13 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use holdfast_status::words;
+use holdfast_logging::escape;
 use holdfast_config::preflight::{self, Checked};
 use holdfast_config::{Config, Review, UnitControl};
 use holdfast_system::accounts::Account;
 
-use crate::{SETTINGS_FILE, escape, files, words};
+use crate::{SETTINGS_FILE, files};
 
 pub const ADVICE: &str = "Give that path to root with `chown root` and `chmod go-w`, or move the file elsewhere.";
 /// Some files may be on the mount, which can hang.

@@ -14,13 +14,15 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use holdfast_status::words;
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, Vip, atomic_file};
 use holdfast_system::systemctl;
 
 use crate::files::entries;
-use crate::{escape, is_in_servers_network, mounts, output, shares_network, words};
+use crate::{is_in_servers_network, mounts, output, shares_network};
 
 const DIRECTORY: &str = "/etc/fail2ban";
 const CLIENT: &str = "fail2ban-client";
@@ -261,7 +263,6 @@ impl Fail2ban {
     }
 
     /// Carries a change of the site's settings into Holdfast's file, which would otherwise override it.
-    #[doc(hidden)]
     pub fn refresh(&self, config: &Config) -> Result<()> {
         if !self.directory.join(OWN_FILE).exists() {
             return Ok(());

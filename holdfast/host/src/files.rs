@@ -8,15 +8,16 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_beneath::RootedPath;
-pub use holdfast_config::monitoring::WEB_TOKEN;
+use holdfast_config::monitoring::WEB_TOKEN;
 use holdfast_config::{Config, ConfigError, atomic_file, defaults, edit, text};
 use holdfast_proto::control::{Configuration, SharedFile};
 
 use crate::SETTINGS_FILE;
 use crate::profiles::RECORD_FILE;
-use crate::{access, compared, escape};
+use crate::{access, compared};
 
 /// The size limit for one file. All files must fit into one gRPC message, so a larger one, such as a big program, is
 /// left out.
@@ -156,7 +157,6 @@ fn below_configuration(config: &Config, file: &SharedFile) -> Result<PathBuf> {
 
 /// Writes the files below the configuration's directory, also over existing ones. Returns the directory that keeps those,
 /// if any had other contents.
-#[doc(hidden)]
 pub fn replace(config: &Config, files: &[SharedFile]) -> Result<Option<PathBuf>> {
     let kept = compared::place_for_replaced(config)?;
     let mut has_kept = false;

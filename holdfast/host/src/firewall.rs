@@ -8,12 +8,14 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use holdfast_status::words;
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
 use holdfast_config::preflight::files::find_program;
 use holdfast_config::{Config, atomic_file, same_network};
 
 use crate::preflight::network::interfaces;
-use crate::{ENROLMENT_PORT, escape, is_in_servers_network, output, run, words};
+use crate::{ENROLMENT_PORT, is_in_servers_network, output, run};
 
 /// The name of the file that lists the admitted addresses.
 const ADMITTED: &str = "admitted";

@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_config::preflight::files::is_linked;
@@ -15,10 +16,11 @@ use holdfast_system::systemctl;
 use rustix::fs::RenameFlags;
 
 use crate::equipment::PASSWORD_FILES;
-pub use crate::jobs::Left;
-use crate::migration::{aside, binds, is_occupied, links};
+use crate::jobs::Left;
+use crate::old_data::{aside, is_occupied};
+use crate::local_directories::{binds, links};
 use crate::preflight::network::{find_vip_interface, interfaces};
-use crate::{escape, firewall, is_in_servers_network, local_directories, services};
+use crate::{firewall, is_in_servers_network, local_directories, services};
 
 /// Holdfast's services do not start while this file lies next to the configuration.
 const MARKER: &str = "left";
@@ -88,14 +90,12 @@ pub fn stop_holdfast(config: &Config) -> Result<()> {
 }
 
 /// Does what `stop_holdfast` does, but leaves the slow `disable_holdfast` for later. The marker keeps the services down.
-#[doc(hidden)]
 pub fn halt_holdfast(config: &Config) -> Result<()> {
     let all = ["holdfast-backup.timer"].into_iter().chain(OWN_SERVICES);
     systemctl::control(&["stop"], &Vec::from_iter(all.filter(|it| services::exists(it))))?;
     remove_mounts(config)
 }
 
-#[doc(hidden)]
 pub fn disable_holdfast() -> Result<()> {
     services::disable(OWN_SERVICES)?;
     crate::fail2ban::remove_settings()
@@ -155,7 +155,6 @@ pub fn retire_standby(config: &Config) -> Result<()> {
 }
 
 /// Returns the names under which `place` keeps what a directory held while the node was a standby.
-#[doc(hidden)]
 pub fn replaced_names(directory: &Path) -> impl Iterator<Item = PathBuf> {
     (1..).map(move |number: u32| format!("{}.standby-{number}", directory.display()).into())
 }
@@ -216,7 +215,6 @@ pub fn keep_addresses(config: &Config, addresses: &[String]) -> Result<()> {
 }
 
 /// Writes the service of `keep_addresses`, but neither enables nor starts it.
-#[doc(hidden)]
 pub fn write_address_service(config: &Config, addresses: &[String]) -> Result<()> {
     let (arguments, before) = (
         addresses.join(" "),

@@ -2,52 +2,38 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
 
-#[doc(hidden)]
 pub mod access;
 pub mod backup_key;
 pub mod backups;
 pub mod compared;
-#[doc(hidden)]
-pub mod compat;
-#[doc(hidden)]
 pub mod databases;
 pub mod equipment;
-#[doc(hidden)]
 pub mod exposure;
 pub mod fail2ban;
 pub mod files;
 pub mod firewall;
 pub mod jobs;
-mod last_heard;
+pub mod last_heard;
 pub mod leaving;
 pub mod likeness;
-#[doc(hidden)]
 pub mod local_changes;
-mod local_directories;
+pub mod local_directories;
 pub mod migration;
 pub mod mounts;
 pub mod network_files;
-mod old_data;
+pub mod old_data;
 pub mod paths;
 pub mod preflight;
 pub mod procedures;
-#[doc(hidden)]
 pub mod profiles;
-mod restore_marker;
+pub mod restore_marker;
 pub mod services;
 pub mod survey;
 
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::last_heard::LastHeard;
-    pub use crate::restore_marker::{Origin, RESTORE};
-}
 
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_logging::escape;
-use holdfast_status::words;
 use holdfast_system::{Limit, Program};
 
 /// The backup job's settings. The file lies next to the configuration.
@@ -58,7 +44,6 @@ pub const RESTORE_MARKER: &str = "trusted.holdfast.restore";
 /// `holdfast setup` waits for the other servers on this port.
 pub const ENROLMENT_PORT: u16 = 7403;
 
-pub use holdfast_config::defaults::SET_ASIDE;
 
 /// Returns true if this process is in the server's main network namespace. The server's network files and services do
 /// not apply in any other namespace.
@@ -90,7 +75,6 @@ pub fn shell_line(words: &[impl AsRef<str>]) -> String {
 }
 
 /// The limit for a program that asks or changes the server, and waits for no service.
-#[doc(hidden)]
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 /// Runs a program without a shell, for at most a minute. The error names it and quotes its standard error.

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::{fs, io};
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
 use holdfast_config::{Compose, Unit, UnitControl};
 use holdfast_proto::control::Account;
@@ -13,7 +14,7 @@ use holdfast_status::requirements::differing_account;
 use holdfast_system::accounts;
 use holdfast_system::docker::ImageContent;
 
-use crate::{escape, output};
+use crate::output;
 
 /// The limit on entries that are examined. The tree may have millions of files, so only its top is sampled, breadth
 /// first.
@@ -93,7 +94,6 @@ pub fn image_layers(compose: &Compose, image: &str) -> Result<String> {
 }
 
 /// Describes an image on this server, so that another node can compare its own.
-#[doc(hidden)]
 pub fn describe_image(unit: &str, compose: &Compose, name: &str) -> Result<Image> {
     let content = inspect(compose, name)?;
     Ok(Image {

@@ -9,6 +9,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use holdfast_status::words;
+use holdfast_logging::escape;
 use anyhow::{Result, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_config::Unit;
@@ -19,7 +21,7 @@ use holdfast_system::{Limit, Program};
 use rustix::fs::RenameFlags;
 
 use crate::old_data::{aside, is_vacated, move_aside};
-use crate::{ANSWER_WITHIN, escape, files, words};
+use crate::{ANSWER_WITHIN, files};
 
 /// Asterisk's commercial modules keep their licences in a directory of this name.
 const LICENCES: &str = "licenses";

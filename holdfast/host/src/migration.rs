@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, Unit, UnitControl, edit, link_target, preflight, text};
@@ -19,12 +20,10 @@ use holdfast_proto::setup::MigrateRequest;
 use holdfast_proto::software::ImageRequest;
 
 use super::{files, likeness, local_directories, mounts, profiles, services};
-use crate::escape;
-pub use crate::local_directories::{binds, links, list};
-pub use crate::old_data::{aside, is_occupied};
+use crate::local_directories::{binds, links};
+use crate::old_data::{aside, is_occupied};
 use crate::old_data::{is_vacated, move_aside, set_aside};
 use crate::preflight::network::{find_vip_interface, interfaces};
-pub use crate::services::with_triggers;
 
 /// Returns the units that this node will run.
 fn own_units<'a>(running: &Config, future: &'a Config) -> &'a [Unit] {

@@ -50,7 +50,7 @@ pub(crate) fn set_aside(directory: &Path) -> Result<()> {
         ensure!(
             point.create_directory()?,
             "{} exists already",
-            crate::escape::path(&kept)
+            holdfast_logging::escape::path(&kept)
         );
         mount_bind_recursive(volume.path_for_child(), point.to_root()?.path_for_child())?;
         unmount(volume.path(), UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;

@@ -1,6 +1,6 @@
-//! Finds a path that leads to an inode. Every path is returned [escaped](crate::escape), ready to be shown.
+//! Finds a path that leads to an inode. Every path is returned [escaped](holdfast_logging::escape), ready to be shown.
 
-use crate::escape::escape;
+use holdfast_logging::escape::escape;
 use bytes::Bytes;
 use holdfast_beneath::is_too_deep;
 use holdfast_storage::RealStore;

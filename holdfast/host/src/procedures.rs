@@ -9,8 +9,8 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use holdfast_status::End;
 use holdfast_config::atomic_file;
-use holdfast_status::internal::End;
 use holdfast_status::procedures::Progress;
 use rustix::fs::{FlockOperation, flock};
 
@@ -70,7 +70,6 @@ impl Files {
     }
 
     /// Returns the name of each kind of procedure that has ended on this node, with its last end.
-    #[doc(hidden)]
     pub fn ends(config_file: &Path) -> io::Result<Vec<(String, End)>> {
         let mut ends = Vec::new();
         for files in Self::with(config_file, ".ended")? {
@@ -115,14 +114,12 @@ impl Files {
     }
 
     /// Returns the last end of a procedure of this kind, as far as this disk knows.
-    #[doc(hidden)]
     pub fn end(&self) -> io::Result<Option<End>> {
         let bytes = unless_missing(fs::read(self.path("ended")))?;
         Ok(bytes.and_then(|it| End::parse(&String::from_utf8_lossy(&it))))
     }
 
     /// Notes an end, which the daemon then stores on a quorum. Call this before `remove`.
-    #[doc(hidden)]
     pub fn note_end(&self, end: End) -> io::Result<()> {
         let end = self.end()?.map_or(end, |known| known.max(end));
         atomic_file::write(&self.path("ended"), format!("{end}\n").as_bytes(), 0o600)
@@ -153,7 +150,6 @@ impl Files {
     }
 
     /// Returns the request with the time at which it was made last.
-    #[doc(hidden)]
     pub fn last_request(&self) -> Option<(Request, SystemTime)> {
         let made = |it: Request| Some((it, self.path(it.extension()).metadata().ok()?.modified().ok()?));
         Request::ALL.into_iter().find_map(made)
@@ -167,7 +163,6 @@ impl Files {
         Request::ALL.into_iter().try_for_each(|request| self.withdraw(request))
     }
 
-    #[doc(hidden)]
     pub fn withdraw(&self, request: Request) -> io::Result<()> {
         unless_missing(fs::remove_file(self.path(request.extension()))).map(drop)
     }

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use holdfast_status::End;
 use holdfast_proto::control::Orders;
-use holdfast_status::internal::End;
 use serde::{Deserialize, Serialize};
 
 use crate::procedures::Files;

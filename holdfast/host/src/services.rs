@@ -8,12 +8,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
-use holdfast_config::internal::service_files::{self, ServiceFile};
+use holdfast_config::service_files::{self, ServiceFile};
 use holdfast_config::{Unit, UnitControl, atomic_file};
+use holdfast_logging::escape;
+use anyhow::{Context as _, Result};
 use holdfast_system::systemctl;
 
-use crate::escape;
 use crate::files::SYSTEMD;
 
 pub const FREEPBX: &str = "freepbx.service";

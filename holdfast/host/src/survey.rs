@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 
+use holdfast_logging::escape;
 use anyhow::Result;
 use holdfast_config::{Config, Vip};
 use holdfast_proto::control::Notice;
@@ -11,7 +12,7 @@ use holdfast_status::Kind;
 
 use crate::fail2ban::{Fail2ban, Jails};
 use crate::preflight::network::interfaces;
-use crate::{escape, firewall, is_in_servers_network, network_files};
+use crate::{firewall, is_in_servers_network, network_files};
 
 /// Examines this server, and returns a notice for each setting that must change.
 pub fn of_server(config: &Config) -> Vec<Notice> {

@@ -4,7 +4,7 @@
 //! no reference to the store and opens no connection to a peer. The daemon pushes what it knows into the [`Monitor`].
 
 pub mod alerts;
-mod cadence;
+pub mod cadence;
 pub mod clock;
 pub mod commands;
 mod duty;
@@ -30,11 +30,6 @@ pub use monitor::Monitor;
 use panics::restarting;
 use targets::Target;
 
-/// Items for Holdfast's other crates. They may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::cadence::next_turn;
-}
 
 /// Loads the history and starts the threads.
 pub fn start(config: &Config) -> anyhow::Result<Arc<Monitor>> {

@@ -130,7 +130,6 @@ impl Monitor {
     }
 
     /// Notes the VIP of a daemon that has started without one.
-    #[doc(hidden)]
     pub fn adopt_vip(&self, vip: &Vip) {
         self.vip.get_or_init(|| vip.clone());
     }
@@ -208,14 +207,12 @@ impl Monitor {
         self.revise(draft, 0, false);
     }
 
-    #[doc(hidden)]
     pub fn record_failed_drill(&self, why: &str) {
         let message = format!("the drill of {} failed: {}", self.node, printable(why));
         self.record(Draft::new(kind::DRILL_FAILED, Severity::Warning, message));
     }
 
     /// Returns when the units last became healthy on the active node, or 0.
-    #[doc(hidden)]
     pub fn pbx_healthy_unix_ms(&self) -> u64 {
         let Some(snapshot) = self.snapshot() else {
             return 0;
@@ -226,7 +223,6 @@ impl Monitor {
     }
 
     /// Records for how long a procedure, such as `migrate`, has kept the PBX down. Call it when that outage ends.
-    #[doc(hidden)]
     pub fn record_outage(&self, command: &str, duration_ms: u64) {
         let command = printable(command);
         let duration = report::words::seconds(duration_ms);

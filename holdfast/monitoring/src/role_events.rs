@@ -39,7 +39,6 @@ pub async fn follow(monitor: &Monitor, config: &Config, handle: &Handle) {
 }
 
 /// Does what [`follow`] does, with a configuration that may change.
-#[doc(hidden)]
 pub async fn follow_with(monitor: &Monitor, config: impl Fn() -> Arc<Config>, handle: &Handle) {
     let mut views = handle.view();
     let mut before = views.take();

@@ -43,10 +43,9 @@ pub mod archive;
 pub mod archiver;
 mod audit;
 pub mod backlog;
-#[doc(hidden)]
 pub mod carried;
 pub mod catalog;
-mod clock;
+pub mod clock;
 pub mod deletions;
 mod error;
 pub mod hold;
@@ -71,17 +70,12 @@ mod volume;
 pub mod watch;
 pub mod wav;
 
+pub use rules::DeletionRules;
 pub use error::{Error, Result};
 pub use names::{hex, is_within};
 pub use store::Store;
 pub use volume::{Change, Directory, File, RecordingId, Version, Volume, holds_recordings};
 
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::clock::{Clock, is_in_future};
-    pub use crate::purge::expired::{Stuck, Survey};
-    pub use crate::rules::DeletionRules;
-}
 
 /// The BLAKE3 hash of a content.
 pub type Hash = [u8; 32];

@@ -101,14 +101,12 @@ pub(crate) fn withdrawal() -> Change {
 
 /// Withdraws the confirmation, because a restore could not bring back the legal holds. Nothing expires until the
 /// operator confirms again.
-#[doc(hidden)]
 pub fn note_lost_holds(volume: &impl Volume) -> Result<()> {
     let _editing = volume.edit();
     volume.commit(None, vec![withdrawal(), (HOLDS_LOST, Some(Bytes::new()))])
 }
 
 /// Returns true from `note_lost_holds` until the next confirmation.
-#[doc(hidden)]
 pub fn may_lack_holds(volume: &impl Volume) -> Result<bool> {
     Ok(volume.get(&HOLDS_LOST)?.is_some())
 }

@@ -54,7 +54,6 @@ pub trait Volume {
     fn unix_ms(&self) -> u64;
     /// Returns the date before which something is really older than the period, even if the wall clock has stepped. The
     /// default suits a clock that never steps.
-    #[doc(hidden)]
     fn horizon_unix_ms(&self, period_ms: u64) -> u64 {
         (self.unix_ms() + 1).saturating_sub(period_ms)
     }

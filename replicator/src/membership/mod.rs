@@ -48,12 +48,10 @@ pub struct Peer {
     /// True if the replication stream reaches the peer, whether or not its control port answers.
     pub is_connected: bool,
     /// True if the peer's data conflicts with this node's. Such a peer's membership says nothing about this cluster.
-    #[doc(hidden)]
     pub is_foreign: bool,
 }
 
 /// True if a peer has another file system. `Peer::is_foreign` covers more cases.
-#[doc(hidden)]
 pub fn is_of_another_history(own: u64, status: &NodeStatus) -> bool {
     own != 0 && status.history != 0 && status.history != own
 }

@@ -3,7 +3,7 @@
 use crate::id::NodeId;
 use crate::raft::lease::Timing;
 use crate::write::space::Floors;
-use holdfast_storage::log::placement::Thresholds;
+use holdfast_storage::log::Thresholds;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]

@@ -29,9 +29,6 @@ mod advertise;
 mod config;
 mod disk;
 pub(crate) mod election_timeout;
-#[doc(hidden)]
-#[path = "../compat/eligibility.rs"]
-pub mod eligibility;
 mod event;
 mod history;
 mod peers;
@@ -48,6 +45,9 @@ pub(crate) mod tests;
 mod tick;
 pub mod worker;
 
+pub use service::Period;
+pub use relation::Relation;
+pub use lineage_files::record_confirmation;
 pub use active::agent::AgentFacts;
 pub use active::drill::DrillError;
 pub use active::switchover;

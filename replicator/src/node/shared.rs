@@ -95,7 +95,6 @@ impl<D: Disk, M: Meta> Shared<D, M> {
     }
 
     /// Does what `record_lineage` does, and postpones nothing. The driver calls this before the node stops.
-    #[doc(hidden)]
     pub fn record_lineage_at_stop(&self) -> Result<(), StoreError> {
         let is_final = true;
         self.save_lineage(is_final)

@@ -139,7 +139,7 @@ fn empty_core(id: u64, log: &LogReader<SimDisk>) -> TestCore {
 fn messages_for(core: &mut TestCore, peer: u64) -> Vec<PeerMessage> {
     let mut output = core.output();
     for persist in output.persist {
-        output.send.extend(core.persisted(persist.number));
+        output.send.extend(core.release_held(persist.number));
     }
     let wanted = output.send.into_iter().filter(|(to, _)| *to == peer);
     wanted.map(|(_, message)| message).collect()

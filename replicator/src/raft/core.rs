@@ -628,7 +628,7 @@ impl<O: OldEntries> Core<O> {
 
     /// Treats every `Persist` up to this number as being on stable storage, and returns the messages that waited for
     /// them.
-    pub(crate) fn release_held(&mut self, number: u64) -> Vec<(u64, PeerMessage)> {
+    pub fn release_held(&mut self, number: u64) -> Vec<(u64, PeerMessage)> {
         while self
             .saving_terms
             .front()

@@ -3,7 +3,7 @@
 //! A *finding* is one fault or drawback of a node (see `holdfast_placement`). Earlier releases know no findings. They
 //! describe a node with four flags in its state message, and give the reason for a handover as a sentence.
 
-use holdfast_placement::internal::Rule;
+use holdfast_catalog::Rule;
 use holdfast_placement::{Finding, Findings, Grade, Reason};
 use holdfast_proto::stream::NodeState;
 

@@ -12,8 +12,8 @@
 //! The records belong to one history (`super::history`), so a replacement that was rehearsed on a recovered copy of the
 //! cluster retires nothing in the real one.
 
+use holdfast_status::{Key, Pair};
 use holdfast_proto::control::Orders;
-use holdfast_status::internal::{Key, Pair};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most earlier keys that are remembered for a node. An outside issuer may change a key every day, and the register

@@ -18,16 +18,15 @@
 
 pub mod configuration;
 pub mod history;
-pub(crate) mod keys;
+pub mod keys;
 pub mod turns;
 
 use crate::node::AgentFacts;
 use crate::node::lineage::Lineage;
+use holdfast_status::{Key, Record, orders};
 use futures::FutureExt as _;
 use futures::future::select_all;
 use holdfast_proto::control::{AgentReport, LeaseFacts, NodeStatus, Order, Orders};
-use holdfast_status::internal::{Key, Record};
-use holdfast_status::orders;
 use std::sync::Arc;
 
 const QUORUM: usize = 2;
@@ -67,7 +66,6 @@ pub trait Environment {
     }
     /// Returns true if this peer's store conflicts with this node's. It is needed for a peer of an older release, whose
     /// messages do not show that.
-    #[doc(hidden)]
     fn is_foreign(&self, _peer: &str) -> bool {
         false
     }
@@ -97,7 +95,6 @@ pub async fn accept(node: &impl Environment, sent: &Orders) -> Result<Orders, St
 }
 
 /// Does what [`accept`] does, for the peer with this name.
-#[doc(hidden)]
 pub async fn accept_from(node: &impl Environment, peer: &str, sent: &Orders) -> Result<Orders, String> {
     if sent.summary.is_none() && node.is_foreign(peer) {
         return Err(OTHER_HISTORY.into());
@@ -218,7 +215,6 @@ pub fn stop_without_quorum(node: &impl Environment) -> Orders {
 
 /// Updates the copy after a change of the node's view; call it at each change. An empty store can get its history
 /// through the log, without any message of the register, and must then stop obeying the orders of another history.
-#[doc(hidden)]
 pub fn follow_view(node: &impl Environment, does_peer_lead: bool) {
     history::settle(node);
     if does_peer_lead {
@@ -356,7 +352,6 @@ pub fn with_orders(facts: LeaseFacts, copy: &Orders) -> LeaseFacts {
 }
 
 /// Does what [`with_orders`] does. `is_restoring` is the one order that the register does not have.
-#[doc(hidden)]
 pub fn with_intent(mut facts: LeaseFacts, copy: &Orders, is_restoring: bool) -> LeaseFacts {
     let others = holdfast_placement::Orders {
         is_restoring,
@@ -385,7 +380,6 @@ pub fn with_intent(mut facts: LeaseFacts, copy: &Orders, is_restoring: bool) -> 
 }
 
 /// Returns a number that rises with each stop and start that concerns this node.
-#[doc(hidden)]
 pub fn stop_revision(copy: &Orders, node: &str) -> u64 {
     Key::Stop.revision(copy) + Key::LocalStop(node).revision(copy)
 }

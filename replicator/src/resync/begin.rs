@@ -5,7 +5,6 @@ use crate::integrity::Trust;
 use crate::node::lineage_files::recorded_history;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::internal::begin_resync;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::resync::{Target, history};
 use holdfast_storage::store::identity::Identity;
@@ -28,7 +27,7 @@ pub fn begin_receiving<D: Disk, M: Meta>(
     let recorded = recorded_history(&disk)?;
     let history = history(&meta).or_else(|error| meta.corruption().map(|_| recorded).ok_or(error))?;
     let is_divergent = Trust::load(&disk, history, own)?.divergent.node == Some(own);
-    begin_resync(
+    Target::begin_keeping(
         disk,
         meta,
         identity,

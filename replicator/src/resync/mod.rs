@@ -25,6 +25,7 @@ mod repair;
 mod room;
 mod source;
 
+pub use begin::begin_receiving;
 pub use crate::node::checks::end_mark;
 pub use crate::node::retention::{Basis, Kept};
 pub use answers::{BlockAnswers, BlockStep, Pace, PieceAnswers, begun, ended, keys};

@@ -11,7 +11,6 @@ use holdfast_proto::control::{NodeStatus, Role};
 use holdfast_proto::copy::{BeginRequest, Begun};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::{StoreError, chain};
-use holdfast_storage::internal::kept_size_during_redo;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::resync::{GivenUp, history, may_copy_over};
 use holdfast_storage::store::size::Size;
@@ -72,7 +71,7 @@ impl OfferWatch {
             own: size
                 .or_else(|| own.store.meta.corruption().and(size_of_source(begun)))
                 .unwrap_or_default(),
-            kept: kept_size_during_redo(own.store).map_err(unreadable)?,
+            kept: own.store.kept_size().map_err(unreadable)?,
             source: size_of_source(begun),
         };
         let is_recent = |(_, last_ms): &(u64, u64)| own.now_ms < last_ms + SHORTAGE_GAP_MS;

@@ -18,6 +18,7 @@ use crate::node::disk_health::FULL_PATIENCE_MS;
 use crate::node::lineage_files::stored_relations;
 use crate::node::span;
 use crate::raft::fingerprints::Fingerprints;
+use holdfast_storage::meta::key::is_replicated;
 use bytes::Bytes;
 use holdfast_proto::copy::{
     self as proto, BeginRequest, Begun, BlocksAnswer, BlocksRequest, EndRequest, Ended, KeysAnswer, KeysRequest,
@@ -25,9 +26,8 @@ use holdfast_proto::copy::{
 };
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::internal::kept_by;
 use holdfast_storage::meta::Meta;
-use holdfast_storage::resync::{Blocks, Joint, Origin, Piece, Target, Wanted, is_copied};
+use holdfast_storage::resync::{Blocks, Joint, Origin, Piece, Target, Wanted};
 use holdfast_storage::store::entry_hashes;
 use holdfast_storage::store::size::Size;
 use holdfast_storage::types::{Ino, LogIndex, Term};
@@ -319,7 +319,7 @@ impl<D: Disk> Receiver<D> {
             source,
         };
         // Without a kept state there is nothing to give up, however long the disk has been full.
-        let short_for_ms = kept_by(target).map_or(0, |_| self.short_for_ms);
+        let short_for_ms = target.kept_record().map_or(0, |_| self.short_for_ms);
         let error = match room.decide(short_for_ms) {
             Ok(OldState::Keep) => return Ok(Action::Wait(RETRY_MS)),
             Ok(OldState::GiveUp) => return target.give_up_kept_state().map(|()| Action::Wait(RETRY_MS)),
@@ -433,10 +433,10 @@ impl<D: Disk> Receiver<D> {
         require(next.as_ref().is_none_or(|next| *next > from))?;
         let to = next.as_ref().unwrap_or(&piece.to);
         // Removing obsolete files makes room only if no state keeps them.
-        let share = kept_by(target).map_or(RESERVE_SHARE_TO_REMOVE, |_| 1);
+        let share = target.kept_record().map_or(RESERVE_SHARE_TO_REMOVE, |_| 1);
         require_room(target, self.reserve / share)?;
         let pairs: Vec<(Bytes, Bytes)> = answer.pairs.into_iter().map(|pair| (pair.key, pair.value)).collect();
-        let is_inside = |key: &Bytes| *key >= from && (to.is_empty() || key < to) && is_copied(key);
+        let is_inside = |key: &Bytes| *key >= from && (to.is_empty() || key < to) && is_replicated(key);
         let are_sorted = pairs.windows(2).all(|two| two[0].0 < two[1].0);
         require(are_sorted && pairs.iter().all(|(key, _)| is_inside(key)))?;
         let wanted = target.take(&from, to, pairs)?;

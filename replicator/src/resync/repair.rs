@@ -5,8 +5,8 @@
 
 use super::{Failure, ResyncError};
 use crate::NodeId;
+use holdfast_catalog::Rule;
 use holdfast_placement::Findings;
-use holdfast_placement::internal::Rule;
 use holdfast_proto::control::{NodeStatus, Role};
 
 /// The peers must be healthy at this many looks in a row. A status may be a second or two old, and two nodes that

@@ -6,6 +6,7 @@ use super::watch::Watch;
 use super::{RealShared, channel};
 use crate::id::NodeId;
 use crate::integrity::Write;
+use crate::node::view::View;
 use crate::node::dropped::Dropped;
 use crate::node::lineage::Lineage;
 use crate::node::worker::RepairWork;
@@ -53,6 +54,20 @@ pub struct Handle {
 }
 
 impl Handle {
+    /// Returns a count that grows by the space that each write takes in the log.
+    pub fn log_bytes_written(&self) -> u64 {
+        self.shared().log_written.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Returns the value of `NodeStatus::kept_state_unix_s`. This may wait for the disk.
+    ///
+    /// It is set until this node's log has reached the end of its last resync. It holds the time at which the state
+    /// from before that resync last changed, or 0 if no such state was kept.
+    pub fn kept_state_unix_s(&self, view: &View) -> Option<u64> {
+        let changed_unix_s = || self.store().kept_record().map_or(0, |record| record.changed_unix_s);
+        (view.durable < self.shared().joined.0).then(changed_unix_s)
+    }
+
     pub(super) fn new(
         control: mpsc::UnboundedSender<Control>,
         node: Arc<NodeSlot>,
@@ -249,7 +264,6 @@ impl Handle {
     }
 
     /// Sets whether a `chmod` or `chown` that changes nothing keeps the ctime.
-    #[doc(hidden)]
     pub fn set_keep_ctime(&self, is_on: bool) {
         self.send(Command::KeepCtime(is_on));
     }

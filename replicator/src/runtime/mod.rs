@@ -19,6 +19,9 @@ mod volume;
 pub mod watch;
 mod watchdog;
 
+pub use resident::lock_stack;
+pub use resident::lock_code;
+
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::meta::rocks::Rocks;
 

@@ -76,7 +76,6 @@ pub fn read(store: &Path) -> io::Result<Orders> {
 
 /// Returns the replaced and retired TLS keys in the stored copy. If the file cannot be read it returns none, and the
 /// peers' copies restore them later.
-#[doc(hidden)]
 pub fn retired_keys(store: &Path) -> keys::FormerKeys {
     read(store).map(|copy| keys::former_keys(&copy)).unwrap_or_default()
 }

@@ -10,21 +10,20 @@ use crate::runtime::clock::boottime_ms;
 use crate::runtime::handle::Handle;
 use crate::runtime::own_store;
 use crate::runtime::start::Options;
+use holdfast_storage::open::recover::was_begun;
 use holdfast_storage::disk::Disk as _;
 use holdfast_storage::disk::lock::StoreLock;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::repair::Since;
-use holdfast_storage::internal::is_recovery_begun;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::resync::{Joint, Target, is_copying};
 use holdfast_storage::store::identity::{Identity, hex};
 use rand::RngExt as _;
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use crate::resync::{Basis, COMMITTED_WITHIN, Kept, Unleased, end_mark, given_up};
-pub use holdfast_storage::resync::GivenUp;
+use crate::resync::{Basis, COMMITTED_WITHIN, end_mark};
+use holdfast_storage::resync::GivenUp;
 
 impl Handle {
     /// Returns true if the store's checksums certainly match its files, because redo has repeated whatever a crash
@@ -87,7 +86,6 @@ impl Handle {
 }
 
 /// The names and signatures that earlier releases have for these calls.
-#[doc(hidden)]
 impl Handle {
     pub fn torn(&self, basis: &Basis) -> Since {
         self.as_source(|source| source.torn(basis))
@@ -138,7 +136,7 @@ impl Receiver {
         let disk = own_store::open_disk(options)?;
         // After an interrupted forced recovery, leave the store to the ordinary start, which tells the operator what to
         // do.
-        Ok(is_copying(&disk)? && !is_recovery_begun(&disk)?)
+        Ok(is_copying(&disk)? && !was_begun(&disk)?)
     }
 
     /// Returns the store's history if its metadata database is corrupt, and a resync may repair that. A store on which
@@ -148,7 +146,7 @@ impl Receiver {
         let disk = own_store::open_disk(options).ok()?;
         let identity = Identity::read(&disk).ok()??;
         identity.must_be(&options.cluster_id, &options.node).ok()?;
-        let needs_operator = never_rejoins(&disk, &identity).ok()? || is_recovery_begun(&disk).ok()?;
+        let needs_operator = never_rejoins(&disk, &identity).ok()? || was_begun(&disk).ok()?;
         recorded_history(&disk)
             .ok()
             .filter(|history| *history != 0 && !needs_operator)

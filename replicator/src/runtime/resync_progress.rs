@@ -4,13 +4,13 @@
 //! each of which compares all metadata keys with the source's, piece by piece, and fetches what differs.
 
 use super::clock::{boottime_ms, unix_ms};
+use holdfast_storage::store::KeptRecord;
 use holdfast_proto::control::{CopyProgress, Notice};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use holdfast_status::Kind;
 use holdfast_status::words;
 use holdfast_storage::disk::Disk;
-use holdfast_storage::internal::{KeptRecord, kept_by};
 use holdfast_storage::meta::{Meta, key};
 use holdfast_storage::resync::Target;
 
@@ -139,9 +139,8 @@ impl Shown {
 }
 
 /// Updates what status says about the state from before the resync. Call it after each step, which may drop that state.
-#[doc(hidden)]
 pub fn show_kept_state<D: Disk, M: Meta>(shown: &Shown, target: &Target<D, M>) {
-    shown.inner().fallback = match kept_by(target) {
+    shown.inner().fallback = match target.kept_record() {
         Some(KeptRecord { changed_unix_s, .. }) => Fallback::Kept { changed_unix_s },
         None if matches!(target.history(), Ok(0)) => Fallback::NotApplicable,
         None => Fallback::Nothing,

@@ -136,7 +136,7 @@ impl Three {
                 let mut output = node.core.output();
                 for persist in output.persist {
                     node.stored.0.borrow_mut().extend(persist.entries);
-                    output.send.extend(node.core.persisted(persist.number));
+                    output.send.extend(node.core.release_held(persist.number));
                 }
                 if let Some(last) = output.committed.last() {
                     node.core.applied_to(last.index);

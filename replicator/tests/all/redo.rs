@@ -99,7 +99,7 @@ fn entries_that_are_not_applied_do_not_stay_in_memory() {
         core.message(2, PeerMessage::Raft(raft), index);
         let output = core.output();
         for persist in output.persist {
-            core.persisted(persist.number);
+            core.release_held(persist.number);
         }
         handed_out += output.committed.len() as u64;
         assert!(

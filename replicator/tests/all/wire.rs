@@ -135,7 +135,7 @@ proptest! {
             core.tick(ticks * 50);
             let output = core.output();
             for persist in output.persist {
-                core.persisted(persist.number);
+                core.release_held(persist.number);
             }
         }
     }

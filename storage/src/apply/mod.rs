@@ -14,7 +14,7 @@ mod repair;
 mod runs;
 mod snapshot;
 
-pub use crate::meta::key::APPLIED;
+use crate::meta::key::APPLIED;
 pub use redo::Redo;
 
 use crate::data::sums::{self, Working};

@@ -91,7 +91,6 @@ impl Space {
 pub trait Disk: Clone + Send + Sync + 'static {
     type File: DiskFile;
     /// Unused. It remains for implementations that were written against an earlier release.
-    #[doc(hidden)]
     const MANY_AT_ONCE: bool = false;
 
     fn open(&self, path: &str, how: OpenHow) -> Result<Self::File>;

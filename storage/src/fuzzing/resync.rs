@@ -8,10 +8,10 @@ use crate::data::sums;
 use crate::disk::sim::SimDisk;
 use crate::error::StoreError;
 use crate::integrity::repair::Since;
-use crate::meta::key;
+use crate::meta::key::{self, is_replicated};
 use crate::meta::sim::SimMeta;
 use crate::open;
-use crate::resync::{BLOCKS_MAX, Blocks, Piece, Source, Target, Wanted, is_copied};
+use crate::resync::{BLOCKS_MAX, Blocks, Piece, Source, Target, Wanted};
 use crate::types::{BLOCK, Ino, MAX_FILE};
 use bytes::Bytes;
 
@@ -56,7 +56,7 @@ pub fn copy(data: &[u8]) {
             ));
         }
         // The real receiver accepts only keys that a resync transfers, sorted and without duplicates.
-        pairs.retain(|(key, _)| is_copied(key));
+        pairs.retain(|(key, _)| is_replicated(key));
         pairs.sort();
         pairs.dedup_by(|one, two| one.0 == two.0);
         match target.take(b"", b"", pairs) {
@@ -89,7 +89,7 @@ fn requests(input: &mut Input<'_>) {
     for _ in 0..8 {
         let (from, to) = (input.piece(), input.piece());
         let (pairs, next) = source.keys(from, to).expect("the simulated store reads");
-        assert!(next.is_none() && pairs.iter().all(|(key, _)| is_copied(key) && &key[..] >= from));
+        assert!(next.is_none() && pairs.iter().all(|(key, _)| is_replicated(key) && &key[..] >= from));
         assert!(source.piece(from).expect("the simulated store reads").to.is_empty());
         // Keep the range within the limits that the daemon enforces.
         let first = input.number() % (MAX_FILE / BLOCK + 1);

@@ -4,7 +4,7 @@
 //! version (u8), the term in which it was planned (u64), and then the effects, each as a tag (u8) and its fields. See
 //! *Log entry* in docs/internals/formats.md.
 
-pub use crate::error::BadEntry;
+use crate::error::BadEntry;
 use crate::types::{BLOCK, Ino, LogIndex, MAX_OFFSET, MAX_WRITE, Term};
 use crate::zeros;
 use bytes::{Buf, BufMut, Bytes, BytesMut};

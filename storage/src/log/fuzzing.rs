@@ -3,7 +3,8 @@
 
 use super::format::{self, DESCRIPTION, HEADER, Header, NoHeader, Record};
 use super::segments::segment_path;
-use super::{HardState, Hash, Log, LogEntry, LogError};
+use super::{HardState, Hash, Log, LogEntry};
+use crate::error::LogError;
 use crate::disk::sim::SimDisk;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::fuzzing::{Input, SMALL};

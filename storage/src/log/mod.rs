@@ -47,12 +47,7 @@ mod recover;
 mod segments;
 mod writer;
 
-/// The log bypass under its released names. It has nothing to do with the placement of the PBX.
-pub mod placement {
-    pub use super::bypass::{Bypass as Placement, Bypasses as Placements, Thresholds};
-}
-
-pub use crate::error::LogError;
+pub use bypass::Thresholds;
 pub use create::was_used;
 pub use format::{Geometry, Hash};
 pub use reader::LogReader;

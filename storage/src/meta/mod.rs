@@ -50,14 +50,12 @@ pub trait Meta: Send + Sync + 'static {
     }
     /// Stores a copy of the current state next to the database, which must have none yet. A crash leaves the whole copy
     /// or none.
-    #[doc(hidden)]
     fn save_copy(&self) -> Result<(), StoreError> {
         Err(StoreError::disk("copying", "meta")(
             std::io::ErrorKind::Unsupported.into(),
         ))
     }
     /// Returns a read-only handle to that copy, if there is one.
-    #[doc(hidden)]
     fn open_copy(&self) -> Result<Option<Self>, StoreError>
     where
         Self: Sized,
@@ -65,7 +63,6 @@ pub trait Meta: Send + Sync + 'static {
         Ok(None)
     }
     /// Removes that copy, if there is one. This works through the database's handle and through the copy's.
-    #[doc(hidden)]
     fn remove_copy(&self) -> Result<(), StoreError> {
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The values in the metadata database. Each has a fixed little-endian layout that starts with a version byte.
 
-pub use crate::error::BadRecord;
+use crate::error::BadRecord;
 use crate::meta::class::Class;
 use crate::types::{Ino, Time};
 use bytes::{Buf, BufMut, Bytes, BytesMut};

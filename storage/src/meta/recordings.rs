@@ -8,7 +8,7 @@
 //! | `mrec/file/` ino, `mrec/copy/` path NUL hash, `mrec/due/` time ino | written by the daemon |
 
 use crate::meta::key::{self, Key};
-use crate::meta::record::BadRecord;
+use crate::error::BadRecord;
 use crate::types::Ino;
 use bytes::{Buf, BufMut, Bytes};
 

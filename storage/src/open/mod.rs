@@ -1,6 +1,6 @@
 //! Formatting, opening and recovering a replica's store.
 
-pub(crate) mod kept;
+pub mod kept;
 pub mod recover;
 
 pub use crate::store::clean_stop::mark_clean;

@@ -89,7 +89,7 @@ fn mark<D: Disk>(disk: &D, replaced: Replaced) -> Result<(), StoreError> {
 
 /// Returns true if a recovery was interrupted while it applied the log. The store may then contain uncommitted changes,
 /// which a cluster member would wrongly treat as committed.
-pub(crate) fn was_begun<D: Disk>(disk: &D) -> Result<bool, StoreError> {
+pub fn was_begun<D: Disk>(disk: &D) -> Result<bool, StoreError> {
     is_there(disk, BEGUN)
 }
 

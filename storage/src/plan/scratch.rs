@@ -4,7 +4,8 @@
 use crate::log::effects::Effect;
 use crate::meta::class::Class;
 use crate::meta::key::{self, Key};
-use crate::meta::record::{BadRecord, Dirent, Inode, Xattrs};
+use crate::error::BadRecord;
+use crate::meta::record::{Dirent, Inode, Xattrs};
 use crate::plan::op::Refusal;
 use crate::plan::view::{Seen, View};
 use crate::types::{Ino, Time};

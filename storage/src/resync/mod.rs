@@ -26,7 +26,7 @@ mod rebuild;
 mod source;
 mod target;
 
-pub use crate::meta::key::is_replicated as is_copied;
+use crate::meta::key::is_replicated as is_copied;
 pub use finish::Joint;
 pub use mark::{GivenUp, Origin, is_copying};
 pub use source::{Blocks, Source};
@@ -72,7 +72,7 @@ pub fn history(meta: &impl Meta) -> Result<u64, StoreError> {
 }
 
 /// `epoch` is 0 unless the file system was recovered by force.
-pub(crate) fn history_of_root(root: &Inode, epoch: u64) -> u64 {
+pub fn history_of_root(root: &Inode, epoch: u64) -> u64 {
     let nanos = (root.btime.secs as u64)
         .wrapping_mul(1_000_000_000)
         .wrapping_add(root.btime.nanos.into());

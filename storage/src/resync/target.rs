@@ -17,6 +17,7 @@ use crate::log::{Extent, Log, Recovered};
 use crate::meta::digest;
 use crate::meta::key;
 use crate::meta::{Change, Meta, stored_index};
+use crate::store::KeptRecord;
 use crate::store::ancestry::Ancestry;
 use crate::store::checkpoint;
 use crate::store::entry_hashes::EntryHashes;
@@ -88,11 +89,16 @@ impl<D: Disk, M: Meta> Target<D, M> {
         Self::begin_keeping(disk, meta, identity, sound, None, 0, told)
     }
 
+    /// Returns the record of the state that this resync keeps, if it keeps one.
+    pub fn kept_record(&self) -> Option<KeptRecord> {
+        self.kept.as_ref()?.record()
+    }
+
     /// Works like `begin`. With a `reserve`, the store's current state is kept. A state that an earlier attempt has kept
     /// is maintained in any case.
     ///
     /// A corrupt metadata database is replaced. `recorded_history` is the store's history if that database has lost it.
-    pub(crate) fn begin_keeping(
+    pub fn begin_keeping(
         disk: D,
         meta: M,
         identity: &Identity,

@@ -14,6 +14,8 @@ mod own_values;
 pub mod size;
 pub mod unverified;
 
+pub use kept::KeptRecord;
+
 use crate::data::{self, DataFiles, blocks, sums};
 use crate::disk::buffer::Buffer;
 use crate::disk::{Disk, Space};
@@ -43,8 +45,8 @@ pub enum ReadError {
     Store(#[from] StoreError),
 }
 
-impl From<crate::meta::record::BadRecord> for ReadError {
-    fn from(bad: crate::meta::record::BadRecord) -> Self {
+impl From<crate::error::BadRecord> for ReadError {
+    fn from(bad: crate::error::BadRecord) -> Self {
         Self::Store(bad.into())
     }
 }
@@ -117,6 +119,16 @@ fn directory_above(key: &Key, value: &Bytes) -> Option<Key> {
 }
 
 impl<D: Disk, M: Meta> Store<D, M> {
+    /// Returns the record of the state that is kept during the redo after a resync, if there is one.
+    pub fn kept_record(&self) -> Option<KeptRecord> {
+        self.kept.as_ref()?.0.record()
+    }
+
+    /// Returns the space that the state of `kept_record` takes.
+    pub fn kept_size(&self) -> Result<size::Size, StoreError> {
+        self.kept.as_ref().map_or(Ok(size::Size::default()), |(kept, _)| kept.size())
+    }
+
     pub(crate) fn new(disk: D, meta: M, checkpointed: LogIndex) -> Self {
         Self {
             meta,
@@ -173,7 +185,6 @@ impl<D: Disk, M: Meta> Store<D, M> {
     }
 
     /// The name that earlier releases use for `Unverified::blocks`.
-    #[doc(hidden)]
     pub fn doubted(&self) -> Vec<(Ino, u64)> {
         self.unverified.blocks()
     }

@@ -7,13 +7,13 @@
 pub mod look;
 pub mod script;
 
+use holdfast_storage::error::{StoreError, LogError};
 use holdfast_storage::apply::{Applier, Committed};
 use holdfast_storage::disk::Disk;
-use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::check::Part;
 use holdfast_storage::log::effects::{Effect, Entry};
-use holdfast_storage::log::placement::Thresholds;
-use holdfast_storage::log::{Geometry, HardState, Log, LogEntry, LogError};
+use holdfast_storage::log::Thresholds;
+use holdfast_storage::log::{Geometry, HardState, Log, LogEntry};
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open::{self, Opened};
 use holdfast_storage::plan::op::{Caller, Op, Refusal, Reply};

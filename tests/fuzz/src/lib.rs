@@ -6,7 +6,6 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-#[doc(hidden)]
 pub use libfuzzer_sys::fuzz_target;
 
 /// An allocator that counts the bytes in use. It sees only allocations by Rust code, not those of libFuzzer.

@@ -233,8 +233,9 @@ impl Agent {
 
     /// Describes why this node is not eligible to serve, for failure messages.
     pub fn objections(&self, now_ms: u64) -> String {
-        let last_resort = self.core.is_last_resort(at(now_ms));
-        let reasons = self.core.not_eligible_because(at(now_ms)).join(", ");
+        let report = vip_agent_core::role_report(&self.core, at(now_ms));
+        let last_resort = report.last_resort;
+        let reasons = report.not_eligible_because.join(", ");
         format!(
             "[{reasons}] last resort {last_resort}, {}",
             self.core.phase(BootMs(now_ms))

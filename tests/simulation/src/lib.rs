@@ -53,6 +53,10 @@ mod trace;
 mod vip_mix;
 mod world;
 
+pub use shrink::shrink_with;
+pub use histories::run_text as run_actions;
+pub use histories::run as run_history;
+pub use histories::ENUMERATED;
 pub use figures::Figures;
 pub use promises::Broken;
 pub use run::{Outcome, run, run_scenario};
@@ -60,12 +64,6 @@ pub use scenarios::{SCENARIOS, Scenario};
 pub use shrink::shrink;
 pub use world::Options;
 
-/// The items that only other Holdfast crates use. The compatibility promise excludes them.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::histories::{ENUMERATED, run as run_history, run_text as run_actions};
-    pub use crate::shrink::shrink_with;
-}
 
 fn promises_late_ms() -> u64 {
     promises::LATE_MS

@@ -8,7 +8,7 @@ use super::random::Random;
 use super::world::{What, Whom, World};
 use holdfast_replicator::node::Command;
 use holdfast_replicator::resync::ResyncError;
-use holdfast_status::orders;
+use holdfast_status::Key;
 
 /// Once the same node has been active for this long, the operator empties the stores that conflict with it. The nodes
 /// get this time to decide which data continues, and to show that they overwrite no store.
@@ -26,8 +26,8 @@ pub struct Operator {
 }
 
 fn standing_orders() -> Vec<String> {
-    let drains = ["n1", "n2", "n3"].map(orders::drain);
-    [&[orders::STOP, orders::MAINTENANCE].map(str::to_owned)[..], &drains].concat()
+    let drains = ["n1", "n2", "n3"].map(|node| Key::Drain(node).to_string());
+    [&[Key::Stop, Key::Maintenance].map(|key| key.to_string())[..], &drains].concat()
 }
 
 impl World {
@@ -52,8 +52,7 @@ impl World {
     pub(super) fn give_placement_order(&mut self, id: u64, dice: &mut Random) {
         let keys = [
             standing_orders(),
-            [orders::RESTART, orders::CLEAR, orders::WAITING]
-                .map(str::to_owned)
+            [Key::Restart, Key::Clear, Key::Waiting].map(|key| key.to_string())
                 .into(),
         ]
         .concat();
@@ -72,7 +71,7 @@ impl World {
 
     fn take_orders_back(&mut self) {
         for (id, key) in (1..=3).flat_map(|id| standing_orders().into_iter().map(move |key| (id, key))) {
-            let is_on = orders::in_force(&self.register(id).copy, &key).is_some();
+            let is_on = self.register(id).copy.by_key.get(&key).filter(|order| order.on).is_some();
             if is_on && self.machines[id as usize - 1].replica().is_some() {
                 self.give(id, key, false);
             }

@@ -306,7 +306,7 @@ impl World {
         };
         for (key, value) in register::records(report, &format!("n{id}"), is_active) {
             self.on_register(id, async move |node| {
-                if orders::in_force(&node.copy(), &key).is_none_or(|known| known.value != value) {
+                if node.copy().by_key.get(&key).filter(|order| order.on).is_none_or(|known| known.value != value) {
                     register::record(&node, &key, true, value);
                 }
             });

@@ -8,7 +8,7 @@ use super::plan::Kind;
 use super::random::Random;
 use super::revert::Step;
 use super::world::{What, Whom, World};
-use holdfast_replicator::internal::record_confirmation;
+use holdfast_replicator::node::record_confirmation;
 use holdfast_storage::apply::Committed;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::sim::SimMeta;

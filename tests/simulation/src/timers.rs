@@ -5,7 +5,7 @@ use holdfast_config::Timers;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::node::{Config, Limits};
 use holdfast_replicator::write::space::Floors;
-use holdfast_storage::log::placement::Thresholds;
+use holdfast_storage::log::Thresholds;
 
 pub const TICK_MS: u64 = 50;
 pub const DRIFT_PERMILLE: u64 = 10;

@@ -1,11 +1,10 @@
 //! `holdfast-sim` simulates a whole cluster in one thread with a virtual clock, once per seed, and checks the
 //! invariants (called promises) during each run.
 
+use holdfast_simulation::{run_actions, run_history, shrink_with, Figures, Options, Outcome, SCENARIOS, run, run_scenario};
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser};
 use holdfast_tests::clock::now;
-use holdfast_tests::simulation::internal::{run_actions, run_history, shrink_with};
-use holdfast_tests::simulation::{Figures, Options, Outcome, SCENARIOS, run, run_scenario};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::sync::Mutex;

@@ -165,7 +165,6 @@ impl Engine {
         self.try_docker(arguments).unwrap_or_else(|error| panic!("{error:#}"))
     }
 
-    #[doc(hidden)]
     pub fn try_docker(&self, arguments: &str) -> anyhow::Result<String> {
         let host = format!("unix://{}/docker/docker.sock", self.node.dir().display());
         let mut command = self.node.command(client_root().join("usr/bin/docker"))?;

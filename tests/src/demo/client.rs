@@ -44,7 +44,6 @@ pub struct Endpoint {
 }
 
 /// The released name of [`Endpoint`].
-#[doc(hidden)]
 pub type Place = Endpoint;
 
 impl Client {

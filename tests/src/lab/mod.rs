@@ -410,7 +410,6 @@ pub fn temporary_folder() -> Result<PathBuf> {
 }
 
 /// Takes down the labs that dead test processes left behind.
-#[doc(hidden)]
 pub fn sweep_orphans() {
     let Ok(entries) = fs::read_dir(TEMPORARY) else { return };
     for dir in entries

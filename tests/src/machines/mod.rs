@@ -15,11 +15,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-#[doc(hidden)]
 pub use distance::Distance;
-#[doc(hidden)]
 pub use image::extend as extend_image;
-#[doc(hidden)]
 pub use image::suite;
 pub use machine::Machine;
 
@@ -115,7 +112,6 @@ impl Machines {
     }
 
     /// Like `boot_equipped`, with what FreeSWITCH needs instead of Asterisk.
-    #[doc(hidden)]
     pub fn boot_for_freeswitch(
         addresses: [&'static str; 3],
         vip: &'static str,
@@ -350,7 +346,6 @@ fn remove(dir: &Path, switch: &str) {
 }
 
 /// Removes the machines that dead test processes left behind.
-#[doc(hidden)]
 pub fn sweep() {
     let Ok(entries) = fs::read_dir(FOLDERS) else { return };
     for entry in entries.flatten() {

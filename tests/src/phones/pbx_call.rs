@@ -93,7 +93,6 @@ impl<'a> PbxCall<'a> {
 
     /// Answers the requests that have arrived within this call, such as the re-INVITE of a PBX that restores it. Fails if
     /// the PBX has hung up.
-    #[doc(hidden)]
     pub fn serve(&self) -> Result<()> {
         let call_id = self.bye.header("Call-ID")?;
         let needs_answer = |it: &Message| {
@@ -116,17 +115,14 @@ impl<'a> PbxCall<'a> {
         Ok(())
     }
 
-    #[doc(hidden)]
     pub fn has_heard_since(&self, other: &Self, moment: Instant) -> bool {
         self.stream.has_heard_since(other.stream.ssrc(), moment)
     }
 
-    #[doc(hidden)]
     pub fn longest_silence(&self, from: Instant, to: Instant) -> Duration {
         self.stream.longest_silence(from, to)
     }
 
-    #[doc(hidden)]
     pub fn stream(&self) -> &Stream {
         &self.stream
     }

@@ -14,6 +14,7 @@ mod witness;
 
 use std::time::Duration;
 
+use holdfast_catalog::Fault;
 use holdfast_placement::Finding;
 
 use super::raised_faults::RaisedFaults;
@@ -21,7 +22,6 @@ use super::{Duty, VipPolicy};
 use crate::clock::{BootMs, Now, UnixMs};
 use conflict::Conflict;
 use holdfast_status::Kind;
-use holdfast_status::internal::Fault;
 use reachability::Reachability;
 
 /// What the lease and the role require of a VIP.

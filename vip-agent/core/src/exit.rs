@@ -49,14 +49,12 @@ impl Core {
     }
 
     /// Returns true if the agent exits without touching the PBX or the VIP.
-    #[doc(hidden)]
     pub fn leaves_pbx(&self) -> bool {
         self.exit_since.is_some() && !self.is_shutting_down
     }
 
     /// Returns true while the agent should delay its exit, so that the daemon learns that the VIP is released. The next
     /// node would otherwise wait for the VIP to expire.
-    #[doc(hidden)]
     pub fn awaits_switchover(&self, now: BootMs) -> bool {
         self.is_connection_unbroken
             && match self.standing(now) {

@@ -14,8 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use holdfast_status::internal::Record;
-use holdfast_status::{Kind, words};
+use holdfast_status::{Record, Kind, words};
 use serde::{Deserialize, Serialize};
 
 use super::step::Step;

@@ -110,7 +110,6 @@ pub struct Facts {
     /// Programs have just read many files or set their permissions.
     pub mount_is_scanned: bool,
     /// Writes fail for lack of space.
-    #[doc(hidden)]
     pub is_full: bool,
 }
 

@@ -46,7 +46,6 @@ mod address;
 mod claims;
 mod clock;
 mod commands;
-mod compat;
 mod daemon_exit;
 mod exit;
 mod findings;
@@ -58,7 +57,7 @@ mod orders;
 mod pbx;
 mod probes;
 mod raised_faults;
-mod reach;
+pub mod reach;
 mod reacquire;
 mod record;
 mod refusals;
@@ -68,7 +67,7 @@ mod services;
 mod start_limit;
 mod starts;
 mod step;
-mod systemd;
+pub mod systemd;
 mod track;
 mod unit;
 mod vips;
@@ -112,10 +111,22 @@ use std::time::Duration;
 use holdfast_config::Config;
 use holdfast_status::Kind;
 
+pub use unit::ProbeCause;
+pub use unit::Ends;
+pub use unit::observation::Reported;
+pub use unit::observation::ProbeFailure;
+pub use unit::observation::Observation;
+pub use unit::observation::Calls;
+pub use starts::Starts;
+pub use starts::Requester;
+pub use start_limit::longest_start;
+pub use report::role_report_with;
+pub use mandate::Mandate;
+pub use commands::COMMAND_PAUSE;
+pub use reacquire::VIP_SILENT_AFTER;
 pub use address::{Address, AddressEvent, Want};
 pub use clock::{BootMs, Now, UnixMs};
 pub use commands::VipCommand;
-pub use compat::Notice;
 pub use daemon_exit::ExitNotice;
 pub use lease::{Facts, Orders, Role, Standing};
 pub use pbx::{Goal, Pbx, ReloadedUnit};
@@ -129,28 +140,6 @@ use pbx::Limits;
 use raised_faults::RaisedFaults;
 use reach::Reach;
 
-/// Items that only `vip-agent` needs. Unlike the other public items, they may change between releases.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::commands::COMMAND_PAUSE;
-    pub use crate::mandate::Mandate;
-    pub use crate::report::role_report_with;
-    pub use crate::start_limit::longest_start;
-    pub use crate::starts::{Requester, Starts};
-    pub use crate::unit::observation::{Calls, Observation, ProbeFailure, Reported};
-    pub use crate::unit::{Ends, ProbeCause};
-
-    /// The meaning of systemd's answers and signals.
-    pub mod systemd {
-        pub use crate::systemd::{Asker, End, History, Reading, ServiceResult};
-    }
-
-    /// The inputs and jobs of the network checks.
-    pub mod reach {
-        pub use crate::reach::{Gateway, Input, Job, Route, Routes, Subject, UnitProbe};
-        pub use crate::reacquire::VIP_SILENT_AFTER;
-    }
-}
 
 /// An action that the driver must carry out. The core has made every decision that it needs.
 /// The driver only performs the action, and reports its outcome as an `Event` if it has one.
@@ -306,7 +295,7 @@ pub struct Core {
     /// The operator's orders, and which of them this node has carried out.
     orders: OrderTracker,
     /// Whether others, such as an operator or a package, may start a unit through systemd.
-    starts: starts::Starts,
+    starts: Starts,
     /// When the role began, and a counter of its changes. They go into the `Mandate`, which is the summary of the role
     /// and the orders for the code that runs the units.
     role_history: mandate::RoleHistory,
@@ -365,7 +354,7 @@ impl Core {
             refusals: refusals::Refusals::Adopting,
             pbx: Pbx::new(policy.units, now),
             orders: OrderTracker::default(),
-            starts: starts::Starts::Unknown,
+            starts: Starts::Unknown,
             ended_stops: BTreeMap::new(),
             role_history: mandate::RoleHistory::default(),
             stored_record: None,
@@ -558,7 +547,6 @@ impl Core {
         self.pbx.all_healthy_since()
     }
 
-    #[doc(hidden)]
     pub fn unit_that_failed_here(&self) -> Option<&str> {
         self.pbx.unit_that_failed_here()
     }
@@ -569,13 +557,11 @@ impl Core {
     }
 
     /// Returns true if this node has no role, and nothing of the PBX runs here.
-    #[doc(hidden)]
     pub fn is_fenced(&self, now: BootMs) -> bool {
         matches!(self.standing(now), Standing::Idle | Standing::Lost) && self.pbx.all_stopped()
     }
 
     /// Returns true once `holdfast pbx stop` has been carried out.
-    #[doc(hidden)]
     pub fn is_stopped_by_operator(&self) -> bool {
         self.orders.current().stopped && self.pbx.all_stopped()
     }
@@ -587,7 +573,6 @@ impl Core {
 
     /// Returns the revision of each `holdfast pbx restart NAME` that this agent has accepted. The key is the *part* of
     /// the PBX that was named: `UNIT` or `UNIT/SERVICE`.
-    #[doc(hidden)]
     pub fn part_restarts(&self) -> HashMap<String, u64> {
         self.orders.parts.clone().into_iter().collect()
     }

@@ -76,7 +76,6 @@ impl RoleHistory {
 
 impl Core {
     /// Returns the mandate as of the last step.
-    #[doc(hidden)]
     pub fn mandate(&self) -> Mandate {
         let facts = self.facts.as_ref();
         let orders = self.orders.current();

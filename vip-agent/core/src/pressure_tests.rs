@@ -2,7 +2,7 @@
 
 use holdfast_proto::control::{ReachCheck, ReachReport, reach_check};
 
-use super::internal::ProbeCause;
+use crate::ProbeCause;
 use super::reach::Input;
 use super::world::{Service, World, unit};
 use super::*;

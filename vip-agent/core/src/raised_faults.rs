@@ -4,10 +4,9 @@
 //! `Core::faults` adds the faults that follow from the core's present state, and so need not be remembered.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 
+use holdfast_catalog::{Alarm, Fault};
 use holdfast_status::Kind;
-use holdfast_status::internal::{Alarm, Fault};
 
 use crate::clock::{Now, UnixMs};
 
@@ -18,9 +17,6 @@ pub(super) struct RaisedFault {
     /// The fault always has an `alarm`, whose `needs_action` is false for an event.
     pub(super) fault: Fault,
     last_raised: UnixMs,
-    /// The released method `Core::identified_notices` returns references, so it keeps its converted copy here. The
-    /// agent never fills this.
-    pub(super) released_form: OnceLock<crate::Notice>,
 }
 
 impl RaisedFault {
@@ -108,7 +104,6 @@ impl RaisedFaults {
         self.all.entry(key).or_insert(RaisedFault {
             fault,
             last_raised: now.unix,
-            released_form: OnceLock::new(),
         })
     }
 

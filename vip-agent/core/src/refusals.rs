@@ -41,7 +41,6 @@ pub(super) enum Refusals {
 impl Core {
     /// Returns the time until which the gate must drop refusals, or zero if it must not. The gate has to be set before
     /// the duties of a step are done.
-    #[doc(hidden)]
     pub fn drops_refusals_until(&self) -> BootMs {
         match self.refusals {
             Refusals::AwaitingVip => self.last_step.plus(DROPPED_FOR),

@@ -1,8 +1,9 @@
 //! Builds the part of the agent's report to the daemon that follows from the core's state. The agent and the simulation
 //! both use it.
 
+use holdfast_status::agent_report::report_of;
+use holdfast_catalog::Fault;
 use holdfast_proto::control::AgentReport;
-use holdfast_status::internal::{Fault, report_of};
 
 use crate::Core;
 use crate::clock::Now;

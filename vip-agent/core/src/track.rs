@@ -19,6 +19,8 @@ mod recovery;
 
 use std::time::Duration;
 
+use holdfast_catalog::Fault;
+use holdfast_proto::UnitState;
 use holdfast_placement::Finding;
 
 use super::interventions::Interventions;
@@ -35,7 +37,6 @@ use crashes::Crashes;
 use dependencies::Dependencies;
 use hold::Freezer;
 use holdfast_status::Kind;
-use holdfast_status::internal::{Fault, UnitState};
 
 pub(super) use recovery::Context;
 

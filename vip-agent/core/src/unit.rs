@@ -134,10 +134,8 @@ pub enum Outcome {
     Seen(Seen),
     Checked(Check),
     /// The agent's answer to `Look` and `Check`, which the core turns into `Checked`.
-    #[doc(hidden)]
     Observed(Box<Observation>),
     /// The same as `Checked` without probes.
-    #[doc(hidden)]
     Services {
         seen: Seen,
         services: Vec<ServiceSeen>,
@@ -152,12 +150,9 @@ pub struct Check {
     /// Why each probe has failed, in the order of `UnitPolicy::probes`. It is empty if they were not run.
     pub probes: Vec<Option<String>>,
     /// The cause of each of these failures, in the same order. A missing entry means `ProbeCause::Unit`.
-    #[doc(hidden)]
     pub causes: Vec<ProbeCause>,
     /// Why the unit is not running, if it is certain that nothing is about to start it.
-    #[doc(hidden)]
     pub death: Option<String>,
-    #[doc(hidden)]
     pub ends: Ends,
     pub services: Vec<ServiceSeen>,
     /// Why Docker or systemd does not answer. The other fields then come from the kernel.
@@ -165,14 +160,11 @@ pub struct Check {
     /// The unit's `calls_command` has reported calls. It is run only if a probe fails or is slow.
     pub has_calls: bool,
     /// The unit has no `calls_command`, or that has given no count.
-    #[doc(hidden)]
     pub are_calls_unknown: bool,
     pub intervention: Option<Intervention>,
     /// The unit passes its probes, although systemd is still starting it.
-    #[doc(hidden)]
     pub is_ready_early: bool,
     /// What runs of the unit belongs to a vendor's script that has not ended, such as the converter of an upgrade.
-    #[doc(hidden)]
     pub is_script_at_work: bool,
 }
 

@@ -48,13 +48,11 @@ impl Core {
 
     /// Gives the core the VIPs in the order of `Vip::addresses`, so that it can tell which are new to the cluster. With
     /// `may_wait`, a new VIP waits for another host that answers for it.
-    #[doc(hidden)]
     pub fn name_vips(&mut self, vips: &[IpAddr], may_wait: bool) {
         self.claims = Some(Claims::new(vips, may_wait));
     }
 
     /// Tells the core how the VIP is moved. Call this after `name_vips`.
-    #[doc(hidden)]
     pub fn describe_vip(&mut self, vip: &holdfast_config::Vip) {
         self.commands.reacquire.configure(&vip.commands);
         if let Some(claims) = &mut self.claims {
@@ -100,7 +98,6 @@ impl Core {
     }
 
     /// Returns true if the VIPs have gone to another node, so that no connection from them can continue here.
-    #[doc(hidden)]
     pub fn is_succeeded(&self, now: BootMs) -> bool {
         let has_successor = self
             .facts
@@ -143,7 +140,6 @@ impl Core {
     }
 
     /// Takes an input of the network checks. It has its effect in the next step.
-    #[doc(hidden)]
     pub fn hear_reach(&mut self, now: BootMs, input: Input) {
         if let (Input::OtherPbx, Some(claims)) = (&input, &mut self.claims) {
             claims.hear_other_pbx();
@@ -155,12 +151,10 @@ impl Core {
     }
 
     /// Takes the number of calls that the PBX reports, if it reports one.
-    #[doc(hidden)]
     pub fn hear_calls(&mut self, count: Option<u64>) {
         self.reach.calls = count;
     }
 
-    #[doc(hidden)]
     pub fn take_reach_jobs(&mut self) -> Vec<Job> {
         let watch = self.commands.reacquire.take_new_watch().map(|within| Job {
             id: 0,
@@ -170,7 +164,6 @@ impl Core {
         self.reach.jobs.drain(..).chain(watch).collect()
     }
 
-    #[doc(hidden)]
     pub fn reach_report(&self) -> Option<ReachReport> {
         (self.address.is_some() && !self.is_off_network()).then(|| self.reach.report.clone())
     }

@@ -51,7 +51,7 @@ pub(super) struct World {
     /// The services of unit 0. Each has a probe if the policy names it.
     pub(super) services: Vec<Service>,
     pub(super) has_calls: bool,
-    pub(super) cause: internal::ProbeCause,
+    pub(super) cause: ProbeCause,
     pub(super) began_empty: bool,
     pub(super) mount_is_scanned: bool,
     pub(super) is_full: bool,
@@ -141,7 +141,7 @@ impl World {
             refuses: vec![false; units],
             services: Vec::new(),
             has_calls: false,
-            cause: internal::ProbeCause::Unit,
+            cause: ProbeCause::Unit,
             began_empty: false,
             mount_is_scanned: false,
             is_full: false,
@@ -580,5 +580,28 @@ pub(super) fn at(millis: u64) -> Now {
     Now {
         boot: BootMs(millis),
         unix: UnixMs(1_700_000_000_000 + millis),
+    }
+}
+
+/// Parts of the report that the daemon gets.
+impl Core {
+    pub(super) fn findings(&self, now: Now) -> holdfast_catalog::Findings {
+        holdfast_status::agent_report::findings_of(&role_report(self, now))
+    }
+
+    pub(super) fn not_eligible_because(&self, now: Now) -> Vec<String> {
+        role_report(self, now).not_eligible_because
+    }
+
+    pub(super) fn is_last_resort(&self, now: Now) -> bool {
+        role_report(self, now).last_resort
+    }
+
+    pub(super) fn gives_up(&self, now: Now) -> bool {
+        role_report(self, now).gives_up
+    }
+
+    pub(super) fn pbx_failed(&self, now: Now) -> bool {
+        role_report(self, now).pbx_failed
     }
 }

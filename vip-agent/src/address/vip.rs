@@ -7,6 +7,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use vip_agent_core::{BootMs, AddressEvent, Duty};
 use holdfast_config::{Vip, VipAddress};
 use tokio::runtime::Handle;
 use tracing::warn;
@@ -15,8 +16,7 @@ use crate::address::announce::announce;
 use crate::address::frames::Mac;
 use crate::address::neighbours::{Neighbours, mac_text};
 use crate::address::routes::RouteKeeper;
-use crate::clock::{self, BootMs};
-use crate::core::{AddressEvent, Duty};
+use crate::clock;
 use crate::error::{Error, Result};
 use crate::netlink::{Links, Netlink, Sibling};
 

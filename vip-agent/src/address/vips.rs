@@ -5,6 +5,7 @@
 
 use std::net::IpAddr;
 
+use vip_agent_core::{BootMs, AddressEvent, Duty, Event};
 use holdfast_config::Vip;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
@@ -12,8 +13,6 @@ use tracing::{info, warn};
 
 use crate::address::gate::{self, Gate};
 use crate::address::vip::VipDriver;
-use crate::clock::BootMs;
-use crate::core::{AddressEvent, Duty, Event};
 use crate::error::Result;
 use crate::netlink::{Links, Sibling};
 

@@ -6,6 +6,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use vip_agent_core::reach::Input;
+use vip_agent_core::{Facts, AddressEvent, Event};
 use futures::stream;
 use holdfast_proto::control::AgentReport;
 use holdfast_proto::control::agent_client::AgentClient;
@@ -15,11 +17,8 @@ use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use tonic::transport::{Endpoint, Uri};
 use tracing::{info, warn};
-use vip_agent_core::Facts;
-use vip_agent_core::internal::reach::Input;
 
 use crate::clock;
-use crate::core::{AddressEvent, Event};
 use crate::daemon::exit::{Daemon, PeerProcess, exited};
 
 /// The pause before a new attempt to connect. It doubles after each failure, up to `LONGEST_WAIT`.

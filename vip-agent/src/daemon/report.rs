@@ -5,13 +5,11 @@
 
 use std::time::Duration;
 
+use vip_agent_core::{COMMAND_PAUSE, role_report_with, Now, Core, UnitReport};
 use holdfast_config::{Config, Health, Vip, units_fingerprint, units_summary};
 use holdfast_proto::control::{AgentReport, UnitStatus, UnitsConfig};
 use tokio::sync::watch;
-use vip_agent_core::internal::{COMMAND_PAUSE, role_report_with};
 
-use crate::clock::Now;
-use crate::core::{Core, UnitReport};
 use crate::pbx::software::Inventory;
 use crate::pbx::units::UnitSet;
 

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_catalog::Fault;
 use holdfast_config::Unit;
 use holdfast_logging::escape;
-use holdfast_status::internal::Fault;
 use holdfast_status::{Kind, words};
 use holdfast_system::mounts;
 use holdfast_system::processes::{Process, examples};

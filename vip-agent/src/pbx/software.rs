@@ -14,12 +14,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use holdfast_config::{service_files, Config, Unit, Vip};
+use holdfast_catalog::Fault;
+use holdfast_status::sameness::{ComparedPath, OpenFiles};
 use blake3::{Hash, Hasher};
-use holdfast_config::internal::service_files;
-use holdfast_config::{Config, Unit, Vip};
 use holdfast_placement::{Finding, Findings};
 use holdfast_proto::control::{DataVersion, Listener, RecordedImage, Software, TcpPorts};
-use holdfast_status::internal::{ComparedPath, Fault, OpenFiles};
 use holdfast_system::{links, readers};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};

@@ -75,7 +75,6 @@ impl Compose {
 
 impl Unit {
     /// Returns true if the operator has accepted that the unit writes to this path, although it is not replicated.
-    #[doc(hidden)]
     pub fn accepts_local(&self, path: &Path) -> bool {
         let accepted = self.local_data.iter().filter(|it| !it.is_empty()).map(Path::new);
         (accepted.chain(self.keep_local.iter().map(PathBuf::as_path))).any(|above| path.starts_with(above))
@@ -106,7 +105,6 @@ pub struct Remarks {
     /// The settings that Holdfast treats differently from `docker compose`, each as a clause for a message.
     pub differences: Vec<String>,
     /// The services that publish a UDP port.
-    #[doc(hidden)]
     pub udp_publishers: Vec<String>,
 }
 

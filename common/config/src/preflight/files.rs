@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
 use crate::binds::Mounts;
-pub use crate::binds::resolve_parent;
+use crate::binds::resolve_parent;
 
 /// The kernel's limit on symbolic links in one path.
 const LINKS_MAX: usize = 40;

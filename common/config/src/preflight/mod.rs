@@ -48,7 +48,6 @@ impl Checked {
     }
 
     /// Returns the programs and scripts that root runs, and the files that decide how it runs them.
-    #[doc(hidden)]
     pub fn trusted_files(&self) -> impl Iterator<Item = &PathBuf> {
         let all = self.programs.iter().chain(&self.environment_files);
         all.filter(|it| !self.unprivileged.contains(it))

@@ -1,9 +1,9 @@
 //! Defines the macro `catalog!`, which turns the rows in `rows.rs` into enums and lookup tables.
 
-/// Generates `Kind`, `Finding` and a constant for each id from rows of this form:
+/// Generates `Kind` and `Finding` from rows of this form:
 ///
 /// ```text
-/// Variant, CONSTANT = "id", Topic, Level {
+/// Variant = "id", Topic, Level {
 ///     text: "What it means.",
 ///     advice: "What to do.",
 ///     marks: [Mark, ...],            // optional
@@ -20,7 +20,7 @@
 /// `kind.rs` explains `Topic`, `Level` and `Mark`, and `finding.rs` explains `Grade` and `Rule`.
 macro_rules! catalog {
     ($(
-        $kind:ident, $name:ident = $id:literal, $topic:ident, $level:ident {
+        $kind:ident = $id:literal, $topic:ident, $level:ident {
             text: $text:literal,
             advice: $advice:literal,
             $(marks: [$($mark:ident),*],)?
@@ -32,13 +32,12 @@ macro_rules! catalog {
     )*) => {
         /// A kind of problem. Monitors and alert rules match on its id, so an id is never renamed or reused.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        #[non_exhaustive]
         pub enum Kind {
             $(#[doc = concat!("`", $id, "`")] $kind,)*
         }
 
         impl Kind {
-            pub(crate) const ALL: &[Self] = &[$(Self::$kind),*];
+            pub const ALL: &[Self] = &[$(Self::$kind),*];
 
             pub(crate) fn row(self) -> &'static KindRow {
                 match self {
@@ -78,14 +77,6 @@ macro_rules! catalog {
                     },)*)?)*
                 }
             }
-        }
-
-        /// The ids as text.
-        pub mod ids {
-            $(#[doc = concat!("`", $id, "`")] pub const $name: &str = $id;)*
-
-            /// Every problem id.
-            pub const ALL: &[&str] = &[$($name),*];
         }
     };
 }

@@ -105,7 +105,6 @@ pub(crate) struct FindingRow {
 
 impl Finding {
     /// Returns the kind of problem under which the manual explains the finding.
-    #[doc(hidden)]
     pub fn kind(self) -> Kind {
         self.row().kind
     }
@@ -125,7 +124,6 @@ impl Finding {
         self.row().clause
     }
 
-    #[doc(hidden)]
     pub fn has(self, rule: Rule) -> bool {
         self.row().rules.contains(&rule)
     }
@@ -204,14 +202,12 @@ impl Findings {
     }
 
     /// Returns the findings that do not have this rule.
-    #[doc(hidden)]
     #[must_use]
     pub fn except(self, rule: Rule) -> Self {
         self.iter().filter(|finding| !finding.has(rule)).collect()
     }
 
     /// Returns true if one of the findings has this rule.
-    #[doc(hidden)]
     pub fn any(self, rule: Rule) -> bool {
         self.iter().any(|finding| finding.has(rule))
     }

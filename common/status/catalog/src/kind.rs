@@ -122,24 +122,20 @@ impl Kind {
         self.row().topic
     }
 
-    #[doc(hidden)]
     pub fn has(self, mark: Mark) -> bool {
         self.row().marks.contains(&mark)
     }
 
     /// Returns the kinds that have this mark, in the order of the catalog.
-    #[doc(hidden)]
     pub fn with(mark: Mark) -> impl Iterator<Item = Self> {
         Self::ALL.iter().copied().filter(move |kind| kind.has(mark))
     }
 
     /// Returns the problems of the same node that follow from this one, and are not reported next to it.
-    #[doc(hidden)]
     pub fn consequences(self) -> &'static [Self] {
         self.row().hides
     }
 
-    #[doc(hidden)]
     pub fn severity(self) -> Severity {
         match self.row().level {
             Level::Outage | Level::Pause => Severity::Critical,
@@ -179,14 +175,13 @@ impl PartialEq<Kind> for String {
 mod tests {
     use std::collections::BTreeSet;
 
-    use crate::rows::ids::ALL;
-
     #[test]
     fn ids_are_unique_and_kebab_case() {
-        assert_eq!(ALL.iter().collect::<BTreeSet<_>>().len(), ALL.len());
+        let ids = BTreeSet::from_iter(crate::Kind::ALL.iter().map(|kind| kind.id()));
+ assert_eq!(ids.len(), crate::Kind::ALL.len());
         let is_word =
             |word: &str| !word.is_empty() && word.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9'));
-        for id in ALL {
+        for id in ids {
             assert!(id.split('-').all(is_word), "{id}");
         }
     }

@@ -8,7 +8,7 @@ use holdfast_placement::{Finding, Findings};
 use super::{Scene, alarm};
 use crate::view::Cluster;
 use crate::why::Explanation;
-use crate::{Kind, assess, catalog, correct_readiness, headline};
+use crate::{Kind, assess, correct_readiness, headline};
 
 const FILE: &str = "src/tests/recorded.txt";
 
@@ -53,7 +53,7 @@ fn status_shows_what_was_recorded() {
         let why = Explanation::of(&Cluster::of(&scene.0)).unwrap().json();
         writeln!(text, "    on the active node: {} {}", why["summary"], why["next"]).unwrap();
     }
-    let mut ids = catalog::ALL.to_vec();
+    let mut ids = Vec::from_iter(Kind::ALL.iter().map(|kind| kind.id()));
     ids.sort_unstable();
     for id in ids {
         writeln!(text, "problem {id}").unwrap();

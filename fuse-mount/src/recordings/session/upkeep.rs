@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use holdfast_recordings::clock::is_in_future;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use holdfast_config::recordings::{Archive, Recordings as Settings};
 use holdfast_logging::escape::escape;
 use holdfast_proto::recordings::ArchivedCopy;
 use holdfast_recordings::active::{Active as _, Claim};
-use holdfast_recordings::internal::is_in_future;
 use holdfast_recordings::interrupted::is_digest;
 use holdfast_recordings::{Volume as _, archive, catalog, hold, retention};
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};

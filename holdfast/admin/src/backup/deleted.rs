@@ -13,6 +13,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use holdfast_status::words;
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
 use holdfast_beneath::{RootedPath, is_too_deep};
 use holdfast_config::Config;
@@ -29,7 +31,6 @@ use super::site::{self, Site};
 use super::{Backup, Failed, Repository, checksums};
 use crate::client::{Daemon, block_on};
 use crate::nodes::Nodes;
-use crate::{escape, words};
 
 /// The name of the list with the path digest and the birth time of each file. It is in the backup's site directory,
 /// next to the server's settings (see `site`).

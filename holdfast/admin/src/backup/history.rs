@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use holdfast_monitoring::clock::Clock;
 use anyhow::{Result, ensure};
 use holdfast_status::backups::{Check, State, UnsavedPassword};
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,6 @@ use super::origin::NUMBER;
 use super::state::Records;
 use super::{Backup, Repository};
 use crate::Observer;
-use crate::clock::Clock;
 
 /// The most entries in `History::replaced`. The lists are short, because the register is sent with every status.
 const REPLACED_MAX: usize = 4;

@@ -11,11 +11,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_status::words;
+use holdfast_proto::backups::{CarriedHold, CarriedList, ExportRequest, ImportRequest};
+use holdfast_logging::escape;
+use holdfast_proto::backups::holds_client::HoldsClient;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_config::Config;
-use holdfast_proto::internal::backups::holds_client::HoldsClient;
-use holdfast_proto::internal::backups::{CarriedHold, CarriedList, ExportRequest, ImportRequest};
 use holdfast_recordings::carried;
 use holdfast_system::program::Output;
 use prost::Message as _;
@@ -28,7 +30,6 @@ use super::site::{self, Site};
 use super::{Backup, Repository};
 use crate::client::{Daemon, block_on};
 use crate::nodes::Nodes;
-use crate::{escape, words};
 
 const LIST: &str = "retention";
 /// The list takes about 60 bytes for each archived file.

@@ -8,12 +8,12 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
+use holdfast_config::defaults::SET_ASIDE;
+use holdfast_logging::escape;
 use anyhow::Result;
 use holdfast_beneath::{RootedPath, Walk, is_too_deep};
-use holdfast_host::SET_ASIDE;
 
 use super::repository::literal;
-use crate::escape;
 use crate::import::attributes;
 
 /// The longest target of a symbolic link that the kernel accepts. A shorter one can exceed this in a backup, because

@@ -12,9 +12,10 @@ use std::collections::HashSet;
 use std::ffi::OsString;
 use std::path::Path;
 
+use holdfast_config::defaults::SET_ASIDE;
+use holdfast_status::words;
 use anyhow::{Context, Result, ensure};
 use holdfast_beneath::RootedPath;
-use holdfast_host::SET_ASIDE;
 use holdfast_status::backups::{AppendOnly, LastBackup};
 
 use super::download::ensure_whole;
@@ -26,7 +27,7 @@ use super::repository::literal;
 use super::state::Records;
 use super::{Backup, Failed, Repository, SNAPSHOT, SiteFiles, prune};
 use crate::observer::Silent;
-use crate::{Observer, words};
+use crate::Observer;
 
 /// The exit code with which newer restic releases report that another process has a lock.
 const LOCKED: u8 = 11;

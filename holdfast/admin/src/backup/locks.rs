@@ -9,13 +9,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_logging::escape;
 use anyhow::Result;
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 
 use super::Repository;
 use super::origin::{now, rfc3339};
-use crate::{Observer, escape};
+use crate::Observer;
 
 const PAUSE: Duration = Duration::from_secs(15);
 /// The longest wait, in pauses, which is an hour.

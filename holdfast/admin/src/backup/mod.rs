@@ -20,15 +20,12 @@ mod standalone;
 mod state;
 mod upkeep;
 
-#[doc(hidden)]
-pub mod internal {
-    pub use super::history::check_current;
-    pub use super::job::{Job, check_releasable};
-    pub use super::upkeep::{Occasion, Upkeep};
-}
 
-#[doc(hidden)]
-pub use crate::compat::{prune, save};
+pub use upkeep::Upkeep;
+pub use upkeep::Occasion;
+pub use job::check_releasable;
+pub use job::Job;
+pub use history::check_current;
 pub use download::{check_room, download};
 pub use job::{Source, check_name, release};
 pub use origin::{Backup, Listed, Origin};

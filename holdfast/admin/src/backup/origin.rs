@@ -15,12 +15,12 @@
 use std::collections::HashSet;
 use std::fmt;
 
+use holdfast_monitoring::clock::Clock;
+use holdfast_logging::escape;
 use holdfast_monitoring::events::time;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Deserializer, de};
 
-use crate::clock::Clock;
-use crate::escape;
 
 // The tags of a backup, or their prefixes. `docs/internals/formats.md` explains them.
 pub(super) const COMPLETE: &str = "complete";
@@ -169,13 +169,11 @@ pub struct Listed {
 
 impl Listed {
     /// Returns true if its date is in the future.
-    #[doc(hidden)]
     pub fn is_misdated(&self) -> bool {
         self.backup.is_in_future(now())
     }
 
     /// Returns one element of `holdfast backup list --json`.
-    #[doc(hidden)]
     pub fn json(&self) -> serde_json::Value {
         serde_json::json!({
             "id": self.backup.id,

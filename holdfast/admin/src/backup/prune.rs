@@ -3,13 +3,13 @@
 
 use std::collections::HashSet;
 
+use holdfast_status::words;
 use anyhow::{Result, ensure};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 
 use super::origin::{COMPLETE, FILE_SYSTEM, NUMBER, SPARED_FOR, prunable};
 use super::{Backup, Listed, Origin, Repository};
-use crate::words;
 
 const POLICY: &str = "HOLDFAST_BACKUP_KEEP";
 /// Pruning reads much of the repository, so it waits until an expired backup is this much older than `SPARED_FOR`.

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use holdfast_logging::escape;
 use anyhow::{Context, Result, anyhow, ensure};
 use holdfast_host::ANSWER_WITHIN;
 use holdfast_system::processes::Process;
@@ -21,7 +22,6 @@ use serde::de::DeserializeOwned;
 
 use super::SNAPSHOT;
 use super::origin::{Backup, COMPLETE, INCOMPLETE, Listed, classify, is_since, now, rfc3339, sort};
-use crate::escape;
 
 /// The variables with which restic can be told where the repository is.
 const LOCATIONS: [&str; 2] = ["RESTIC_REPOSITORY", "RESTIC_REPOSITORY_FILE"];
@@ -127,7 +127,6 @@ impl Repository {
 
     /// Opens the repository that the operator has named. The file, if it exists, supplies the variables that the
     /// environment lacks, such as the credentials.
-    #[doc(hidden)]
     pub fn at(location: &str, password_file: &str, settings: &Path) -> Result<Self> {
         let read = settings.exists().then(|| read_settings(settings)).transpose();
         let mut environment = read

@@ -8,13 +8,14 @@ use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use holdfast_status::Record;
+use holdfast_host::local_directories::{binds, links};
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
 use holdfast_beneath::RootedPath;
 use holdfast_config::recordings::Archive;
 use holdfast_config::{Config, UnitControl, text};
-use holdfast_host::migration::{binds, links};
 use holdfast_proto::control::ListClassesRequest;
-use holdfast_status::internal::Record;
 use holdfast_status::view::Cluster;
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +23,7 @@ use super::{Backup, Repository};
 use crate::client::{ANSWER_WITHIN, Daemon, block_on};
 use crate::nodes::Nodes;
 use crate::restore::SavedClasses;
-use crate::{Observer, escape};
+use crate::Observer;
 
 /// The name of the site directory, at the top of the backup.
 pub(super) const DIRECTORY: &str = "holdfast-site";

@@ -10,6 +10,9 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use holdfast_status::words;
+use holdfast_monitoring::clock::Clock;
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_system::program::Output;
@@ -20,10 +23,9 @@ use super::download::download_with_empty;
 use super::holds::Holds;
 use super::origin::now;
 use super::{Backup, Failed, Repository, SNAPSHOT, check_room, checksums, site, site::Site};
-use crate::clock::Clock;
 use crate::import::attributes;
 use crate::restore::{DATABASE_MARKERS, Extent, Rules, Selection, aside};
-use crate::{Observer, escape, words};
+use crate::Observer;
 
 /// The name of the work directory, or its suffix. See `Standalone::directories`.
 const WORK: &str = ".holdfast-restore";

@@ -6,9 +6,9 @@
 use std::path::Path;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
+use holdfast_proto::backups::jobs_client::JobsClient;
+use holdfast_proto::backups::{self, TurnRequest};
 use anyhow::{Context as _, Result};
-use holdfast_proto::internal::backups::jobs_client::JobsClient;
-use holdfast_proto::internal::backups::{self, TurnRequest};
 use holdfast_status::backups::{Check, State};
 use holdfast_status::view::Cluster;
 use tokio::sync::oneshot;

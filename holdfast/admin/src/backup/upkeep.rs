@@ -10,6 +10,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_status::words;
+use holdfast_monitoring::clock::Clock;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_status::backups::{AppendOnly, Attempts, Check, Prune, Share, State};
 use serde::{Deserialize, Serialize};
@@ -18,8 +20,7 @@ use super::locks::{self, Need};
 use super::origin::now;
 use super::state::{Records, Turn};
 use super::{Listed, Origin, Repository, SNAPSHOT, prune};
-use crate::clock::Clock;
-use crate::{Observer, words};
+use crate::Observer;
 
 const TURN: &str = "backup-upkeep";
 const DAYS: &str = "HOLDFAST_BACKUP_VERIFY_DAYS";

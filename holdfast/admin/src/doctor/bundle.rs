@@ -9,11 +9,12 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use holdfast_config::preflight::files::find_program;
+use holdfast_monitoring::clock::Clock;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use holdfast_config::redact::Redactor;
 use holdfast_config::text;
-use holdfast_host::preflight::find_program;
 use holdfast_logging::escape;
 use holdfast_system::program::Output;
 use holdfast_system::{Limit, Program};
@@ -21,7 +22,6 @@ use tempfile::NamedTempFile;
 
 use super::finding::Report;
 use super::node::Node;
-use crate::clock::Clock;
 use crate::error::{Error, Result};
 
 const DIRECTORY: &str = "holdfast-bundle";

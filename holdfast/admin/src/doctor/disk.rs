@@ -7,15 +7,16 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use holdfast_config::preflight::files::existing_ancestor;
+use holdfast_status::words::bytes;
 use holdfast_config::{Store, Timers};
-use holdfast_host::preflight::{existing_ancestor, store_file_system};
+use holdfast_host::preflight::store_file_system;
 use holdfast_logging::escape;
 use holdfast_replicator::runtime::clock::boottime;
 use holdfast_storage::types::{BLOCK, MAX_FILE};
 use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_setfl, statvfs};
 
 use super::finding::{Check, Finding};
-use crate::words::bytes;
 
 pub(super) const STORE: Check = Check("store");
 const LATENCY: Check = Check("sync-latency");

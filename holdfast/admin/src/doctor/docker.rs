@@ -5,16 +5,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use holdfast_config::preflight::docker_socket;
+use holdfast_config::preflight::files::find_program;
+use holdfast_status::words;
 use holdfast_config::{Config, UnitControl};
 use holdfast_host::preflight::compose::remarks;
-use holdfast_host::preflight::{docker_socket, find_program};
 use holdfast_logging::escape;
 use holdfast_system::docker::Compose;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
 use super::finding::{Check, Finding};
-use crate::words;
 
 const DOCKER: Check = Check("docker");
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);

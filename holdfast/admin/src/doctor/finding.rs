@@ -1,10 +1,10 @@
 //! The result of one of the doctor's checks, and the report of all results as text or JSON.
 
+use holdfast_status::words::count;
 use holdfast_logging::escape::printable;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::words::count;
 
 const COLUMNS: usize = 100;
 /// The width of the problems that other commands print among their own lines.

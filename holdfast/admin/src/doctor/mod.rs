@@ -24,6 +24,9 @@ use std::time::Duration;
 
 use holdfast_config::Store;
 
+pub use site::lacks;
+pub use site::Lack;
+pub use named_files::left_to_operator;
 pub use bundle::Bundle;
 pub use finding::{Report, Status};
 pub use node::Node;
@@ -42,7 +45,6 @@ pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -
 
 /// Runs the checks that `holdfast setup` has not made before it began. It leaves out the findings about the CA's key
 /// and about what the site lacks, because setup gives that advice itself.
-#[doc(hidden)]
 pub async fn examine_after_setup(node: &Node) -> Report {
     let mut findings = examine_in_cluster(node, Duration::ZERO).await;
     findings.extend(node.config().into_iter().flat_map(network::redirects::check));

@@ -7,9 +7,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use holdfast_status::words;
+use holdfast_host::local_directories::{binds, links};
+use holdfast_logging::escape;
 use holdfast_config::Config;
 use holdfast_host::files::entries;
-use holdfast_host::migration::{binds, links};
 use holdfast_host::shell_line;
 
 use super::Node;
@@ -18,7 +20,6 @@ use super::site::Lack;
 use super::units::UNITS;
 use crate::migrate::named_files::{Common, is_shared};
 use crate::profile::{Directories, Profile};
-use crate::{escape, words};
 
 /// Runs the check on the active node. A standby has no findings, because it does not see the PBX's settings.
 pub(super) fn check(node: &Node) -> Vec<Finding> {

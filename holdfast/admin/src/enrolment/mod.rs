@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_monitoring::clock::Stopwatch;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::{Config, Node, tls};
 use holdfast_host::files;
@@ -25,7 +26,6 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::Observer;
 use crate::authority::{Authority, addresses_of};
-use crate::clock::Stopwatch;
 use invitation::Invitation;
 pub use token::Token;
 

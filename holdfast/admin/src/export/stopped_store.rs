@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use holdfast_logging::escape;
 use anyhow::{Context, bail};
 use holdfast_storage::apply::Applier;
 use holdfast_storage::disk::Disk;
@@ -19,7 +20,6 @@ use holdfast_storage::read_only::{CowDisk, CowMeta};
 use holdfast_storage::store::Store;
 use holdfast_storage::types::{Ino, LogIndex};
 
-use crate::escape;
 
 pub(crate) type ReadOnlyDisk = CowDisk<RealDisk>;
 pub(crate) type ReadOnlyMeta = CowMeta<Rocks>;

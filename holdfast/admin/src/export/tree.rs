@@ -11,6 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use holdfast_logging::escape;
 use anyhow::Context;
 use holdfast_beneath::{Node, RootedPath, TooDeep, is_too_deep};
 use holdfast_storage::error::chain;
@@ -20,7 +21,7 @@ use holdfast_storage::types::{BLOCK, Ino, Time};
 use rustix::fs::{FileType, Timespec, Timestamps};
 
 use super::stopped_store::ReadOnlyStore;
-use crate::{Observer, escape};
+use crate::Observer;
 
 /// The number of bytes that are read at once.
 const PIECE: u64 = 1 << 20;

@@ -9,6 +9,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 
+use holdfast_logging::escape;
 use holdfast_beneath::{Node, RootedPath};
 use rustix::fs::{FileType, RenameFlags};
 
@@ -16,7 +17,6 @@ use super::attributes::{self, Attributes, is_copied};
 use super::file::{Copy, Failure, Outcome};
 use super::pass::{Job, Pass, same_kind, wall_ms};
 use super::report::add;
-use crate::escape;
 
 /// A file that was written less than this long ago may be written again without getting another modification time. File
 /// times advance in steps of milliseconds or seconds, and a write through a mapping shows only half a minute later.

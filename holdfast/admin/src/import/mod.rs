@@ -19,15 +19,14 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use holdfast_logging::escape;
 use holdfast_beneath::RootedPath;
 use rustix::fs::OFlags;
 
-#[doc(hidden)]
-pub use crate::compat::mirror;
 pub(crate) use pass::{DeepPaths, Exclusions, measure};
 
 use crate::error::{Error, Result};
-use crate::{Observer, escape};
+use crate::Observer;
 
 /// The extended attribute that marks the target of an import until its final pass has succeeded. Its value is the
 /// source's path and inode number. The number tells the source apart from an empty mount point at the same path.
@@ -252,7 +251,6 @@ fn read_marker(path: &RootedPath) -> Result<Option<Vec<u8>>> {
 }
 
 /// Returns true if an import into this directory is unfinished.
-#[doc(hidden)]
 pub fn is_unfinished(directory: &Path) -> bool {
     RootedPath::open_root(directory).is_ok_and(|root| matches!(read_marker(&root), Ok(Some(_))))
 }

@@ -15,6 +15,9 @@ use std::sync::{Mutex, OnceLock};
 use std::thread;
 use std::time::Duration;
 
+use holdfast_monitoring::clock::Clock;
+use holdfast_logging::escape;
+use holdfast_status::words::bytes as amount;
 use anyhow::{Context, bail};
 use crossbeam_channel::{Receiver, Sender, after, bounded};
 use holdfast_beneath::{RootedPath, TooDeep, Walk, is_too_deep};
@@ -23,9 +26,7 @@ use super::inode::INCOMPLETE;
 use super::progress::Progress;
 use super::report::{Report, add};
 use super::{VOLUME, attributes};
-use crate::clock::Clock;
-use crate::words::bytes as amount;
-use crate::{Observer, escape};
+use crate::Observer;
 
 /// The number of threads that copy files. Each waits for the network most of the time.
 const WORKERS: usize = 8;

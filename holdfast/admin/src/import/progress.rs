@@ -5,10 +5,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use holdfast_status::words;
+use holdfast_monitoring::clock::Stopwatch;
+use holdfast_logging::escape;
 use holdfast_beneath::RootedPath;
 
-use crate::clock::Stopwatch;
-use crate::{Observer, escape, words};
+use crate::Observer;
 
 /// How often the line on a terminal is updated.
 const EVERY: Duration = Duration::from_millis(100);

@@ -7,16 +7,17 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use holdfast_status::words;
+use holdfast_host::old_data::{aside, is_occupied};
+use holdfast_config::{Config, service_files};
+use holdfast_logging::escape;
+use holdfast_host::local_directories::{binds, links};
 use anyhow::{Context as _, Result};
-use holdfast_config::Config;
-use holdfast_config::internal::service_files;
 use holdfast_config::preflight::files::is_linked;
-use holdfast_host::migration::{aside, binds, is_occupied, links};
 use holdfast_host::mounts;
 use serde::{Deserialize, Serialize};
 
 use super::{Facts, parents};
-use crate::{escape, words};
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub enum Data {

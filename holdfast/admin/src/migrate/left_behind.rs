@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use holdfast_logging::escape;
 use holdfast_config::{Config, UnitControl};
 use holdfast_host::preflight::compose;
 use holdfast_system::mounts;
@@ -11,7 +12,6 @@ use holdfast_system::processes::{Process, examples};
 
 use super::old_pbx::OldPbx;
 use super::users::{self, User};
-use crate::escape;
 
 /// Returns the lines of a warning that gives examples of such files, or no lines if there are none. `future` is the
 /// configuration after the migration. Units that are not critical are ignored.

@@ -9,14 +9,14 @@ mod data;
 pub(crate) mod left_behind;
 pub(crate) mod named_files;
 pub mod old_pbx;
-#[doc(hidden)]
 pub mod ownership;
 pub mod parents;
 pub mod projects;
 pub(crate) mod users;
 
-#[doc(hidden)]
-pub use crate::compat::profiles::{asterisk, freepbx};
+pub use named_files::is_shared;
+pub use named_files::Need;
+pub use named_files::Common;
 pub use data::Data;
 
 /// What this node's disk and configuration show about the directory that is to be migrated.

@@ -9,6 +9,8 @@ use std::io::{Read as _, Seek as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use holdfast_status::words;
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_config::{Compose, Unit, UnitControl};
 use holdfast_host::likeness::{describe_image, with_engine};
@@ -20,9 +22,6 @@ use holdfast_system::{Limit, Program, docker, systemctl};
 use serde::{Deserialize, Serialize};
 
 use super::users::{self, User};
-#[doc(hidden)]
-pub use crate::compat::users;
-use crate::{escape, words};
 
 /// The names of the programs that run outside FreePBX's service after `fwconsole restart`. Stopping that service still
 /// stops them.

@@ -7,15 +7,16 @@
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_status::Key;
+use holdfast_host::local_directories::binds;
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, text};
 use holdfast_host::backups::{PASSWORD_FILE, assignment, keep_password, restic};
-use holdfast_host::migration::binds;
 use holdfast_host::{ANSWER_WITHIN, SETTINGS_FILE};
 use holdfast_proto::setup::BackupSettings;
 use holdfast_proto::setup::backup_settings::Stage;
-use holdfast_status::internal::Key;
 use holdfast_status::view::Cluster;
 use holdfast_system::program::Output;
 use holdfast_system::{Limit, Program};
@@ -26,7 +27,6 @@ use super::{Context, Ended, record};
 use crate::backup::history::note_password;
 use crate::backup::{Repository, names_repository};
 use crate::client::block_on;
-use crate::escape;
 use crate::nodes::Nodes;
 use crate::outcome::State;
 use crate::runner::{Action, Check, Procedure, Step, Superseded};
@@ -59,7 +59,6 @@ pub struct Job {
     /// The interval between two backups.
     every_s: u64,
     /// The setup leaves the interval as it is, so it also keeps a limit that `holdfast backup expect` has set.
-    #[doc(hidden)]
     #[serde(default)]
     pub keeps_limit: bool,
     #[serde(default)]
@@ -119,7 +118,6 @@ pub fn calendar(every_s: u64) -> Option<String> {
 }
 
 /// Returns the interval that an earlier setup has given this node's timer.
-#[doc(hidden)]
 pub fn installed_interval_s() -> Option<u64> {
     let installed = holdfast_host::backups::installed_calendar()?;
     (60..=24 * HOUR_S)

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use holdfast_status::{Kind, Key, Owner};
+use holdfast_status::absence::{Absence, Obstacle};
 use anyhow::{Result, bail, ensure};
 use holdfast_config::settings;
 use holdfast_host::procedures::Files;
@@ -13,8 +15,6 @@ use holdfast_proto::configure::coordinator_client::CoordinatorClient;
 use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, DiffRequest};
 use holdfast_proto::control::{OrderRequest, Orders, Role, SwitchoverRequest};
 use holdfast_proto::setup::RestartRequest;
-use holdfast_status::Kind;
-use holdfast_status::internal::{Absence, Key, Obstacle, Owner};
 use holdfast_status::view::Cluster;
 
 use super::Context;

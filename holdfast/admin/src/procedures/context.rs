@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use holdfast_monitoring::clock::Stopwatch;
 use anyhow::{Result, anyhow, ensure};
 use holdfast_config::Config;
 use holdfast_host::procedures::{Files, Request};
@@ -10,7 +11,6 @@ use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::failover::DrillResult;
 
 use crate::client::{Daemon, block_on};
-use crate::clock::Stopwatch;
 use crate::outcome::{POLL, State, Waiter};
 use crate::runner::ABORTED;
 use crate::{Observer, error};
@@ -23,16 +23,13 @@ pub trait Console: Observer {
     fn show_drill(&self, result: &DrillResult);
     /// Warns that calls in progress are about to be interrupted, so that an operator at a terminal can still cancel.
     /// Returns true if it has waited for the operator.
-    #[doc(hidden)]
     fn warn_of_interruption(&self, _socket: &std::path::Path) -> bool {
         false
     }
     /// Detaches this process from the terminal. It is called once the procedure is confirmed, after which nothing that
     /// happens to the terminal may affect the process.
-    #[doc(hidden)]
     fn detach(&self) {}
     /// Ends the process with this error, because a step hangs. The watchdog calls it from its own thread.
-    #[doc(hidden)]
     fn exit(&self, _why: &str) {}
 }
 

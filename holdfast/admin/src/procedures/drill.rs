@@ -6,11 +6,10 @@
 
 use std::time::Duration;
 
+use holdfast_status::{Kind, Key};
 use anyhow::{Result, bail, ensure};
 use holdfast_proto::failover::drill_client::DrillClient;
 use holdfast_proto::failover::{DrillRequest, DrillResult};
-use holdfast_status::Kind;
-use holdfast_status::internal::Key;
 use holdfast_status::view::{Cluster, Node};
 use serde::{Deserialize, Serialize};
 

@@ -3,6 +3,7 @@
 
 use std::ffi::OsString;
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_config::text;
 use holdfast_host::migration;
@@ -13,7 +14,7 @@ use super::session::Session;
 use super::{Context, Ended, record, setup};
 use crate::outcome::State;
 use crate::runner::{Action, Check, Procedure, Step};
-use crate::{escape, install};
+use crate::install;
 
 pub const NAME: &str = "join";
 /// This file next to the configuration lets the machine repeat its requests until it has started.

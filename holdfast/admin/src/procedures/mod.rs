@@ -10,7 +10,6 @@ pub mod backups;
 mod cluster;
 mod context;
 pub mod drill;
-#[doc(hidden)]
 pub mod join;
 pub mod leave;
 mod live;
@@ -23,7 +22,6 @@ pub mod setup;
 #[cfg(test)]
 mod tests;
 mod unfinished;
-#[doc(hidden)]
 pub mod upgrade;
 mod watchdog;
 

@@ -1,13 +1,13 @@
 //! The record: the JSON file in which a procedure is stored, with the data that its steps need. Later releases read it,
 //! so no field or variant may be renamed.
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
 use holdfast_host::procedures::Files;
 use holdfast_status::procedures::Progress;
 use serde::{Deserialize, Serialize};
 
 use super::{backups, drill, join, leave, migrate, restart, restore, setup, upgrade};
-use crate::escape;
 use crate::runner::Procedure;
 
 /// The data that the checks and actions of one kind of procedure need.

@@ -7,10 +7,12 @@
 use std::fs::File;
 use std::time::Duration;
 
+use holdfast_status::{End, words};
+use holdfast_monitoring::clock::{Clock, Stopwatch};
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_host::procedures::{Files, Request};
 use holdfast_proto::snapshot::FinishedCommand;
-use holdfast_status::internal::End;
 use holdfast_status::view::Cluster;
 
 use super::live::{Live, pause};
@@ -18,10 +20,8 @@ use super::record::{Job, Record};
 use super::watchdog::Watchdog;
 use super::{Context, cluster};
 use crate::client::on_behalf_of;
-use crate::clock::{Clock, Stopwatch};
 use crate::outcome::POLL;
 use crate::runner::{Effect, Mark, Outcome, Procedure, Runner, System as _, obstacles};
-use crate::{escape, words};
 
 /// How long to wait for a lock whose holder is unknown. The daemon takes the lock briefly to test it, and a process
 /// that the daemon has started needs a moment until the record names it.

@@ -4,6 +4,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use holdfast_status::words;
+use holdfast_monitoring::clock::Clock;
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_host::procedures::Request;
 use holdfast_proto::control::SharedFile;
@@ -14,12 +17,11 @@ use super::record::Record;
 use super::session::Session;
 use super::{Context, Ended, cluster, record};
 use crate::authority::Authority;
-use crate::clock::Clock;
 use crate::enrolment::Server;
 use crate::nodes::Nodes;
 use crate::outcome::{State, Waiter};
 use crate::runner::{Action, Check, Procedure, Step};
-use crate::{escape, install, words};
+use crate::install;
 
 pub const NAME: &str = "setup";
 /// How long to wait until all nodes are ready. The first start of a profile's PBX creates its database.

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
+use holdfast_status::Key;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_proto::software::AcceptRequest;
 use holdfast_proto::software::software_client::SoftwareClient;
-use holdfast_status::internal::Key;
 use holdfast_status::view::Cluster;
 use serde::{Deserialize, Serialize};
 

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use holdfast_status::words;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use holdfast_host::procedures::{Files, Request};
 use rustix::time::{ClockId, clock_gettime};
@@ -13,7 +14,6 @@ use super::Console;
 use super::record::Record;
 use crate::outcome::POLL;
 use crate::runner::hang::{Interruption, PROGRESS_WITHIN, interruption};
-use crate::words;
 
 /// This much processor time counts as progress. A thread that is stuck in a system call uses none, and any copying or
 /// scanning uses more.

@@ -4,11 +4,11 @@
 
 use std::path::Path;
 
+use holdfast_logging::escape;
 use anyhow::{Result, anyhow, bail};
 use holdfast_config::{ConfigError, defaults};
 
 use super::{Profile, units};
-use crate::escape;
 
 /// A valid configuration without units. Its addresses are from the range that is reserved for documentation.
 const EXAMPLE: &str = r#"version = 1

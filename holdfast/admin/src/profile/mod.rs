@@ -18,6 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use holdfast_status::words;
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::{ClassRule, Config, Unit, nesting, text};
 use holdfast_host::profiles::{self, Record, built_in};
@@ -26,7 +28,6 @@ use serde::Deserialize;
 
 pub use self::dependencies::CERTBOT;
 pub use self::directories::Directories;
-use crate::{escape, words};
 
 /// The most files that one profile names.
 const FILES_MAX: usize = 100;

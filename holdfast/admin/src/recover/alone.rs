@@ -3,12 +3,13 @@
 
 use std::io::ErrorKind;
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_config::{Config, Node, same_network};
 use holdfast_host::preflight::network::{connect, interfaces, is_local};
 
 use crate::client::block_on;
-use crate::{escape, install};
+use crate::install;
 
 /// Fails unless this node can serve and no other host seems to. Returns warnings about machines that are still on.
 pub(super) fn check(config: &Config) -> Result<String> {

@@ -11,9 +11,11 @@ mod statement;
 use std::fs::File;
 use std::io::Write as _;
 
+use holdfast_replicator::node::record_confirmation;
+use holdfast_monitoring::clock::Clock;
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_config::Config;
-use holdfast_replicator::internal::record_confirmation;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::open::{self, Opened, recover};
@@ -25,8 +27,6 @@ use serde_json::{Value, json};
 
 pub use self::statement::describe_last_heard;
 use self::statement::{next_steps, others, statement};
-use crate::clock::Clock;
-use crate::escape;
 use crate::export::stopped_store::lock;
 use crate::kept::{self, KeptStore};
 

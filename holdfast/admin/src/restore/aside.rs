@@ -7,12 +7,12 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use holdfast_config::defaults::SET_ASIDE;
+use holdfast_logging::escape;
 use holdfast_beneath::{RootedPath, Walk};
-use holdfast_host::SET_ASIDE;
 use rustix::fs::RenameFlags;
 
 use crate::classes::CLASS;
-use crate::escape;
 
 /// Opens the directory as a root, if it exists. It fails if another user than root could enter it.
 pub fn open(mount: &RootedPath) -> io::Result<Option<RootedPath>> {

@@ -12,15 +12,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use holdfast_config::defaults::SET_ASIDE;
+use holdfast_logging::escape;
 use anyhow::{Context, Result, ensure};
 use holdfast_beneath::{RootedPath, TooDeep, is_too_deep};
-use holdfast_host::SET_ASIDE;
 use holdfast_proto::control::Classes;
 use rustix::fs::{OFlags, RenameFlags};
 
 use super::{Action, DATABASE_MARKERS, Extent, Plan, Selection, aside};
 use crate::import::{self, DeepPaths, Exclusions};
-use crate::{Observer, escape};
+use crate::Observer;
 
 /// A recorder rewrites the sizes in this part of a WAV file when the call ends.
 const WAV_HEADER_BYTES: u64 = 512;

@@ -4,16 +4,16 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::path::Path;
 
+use holdfast_monitoring::clock::Clock;
+use holdfast_logging::escape;
+use holdfast_host::restore_marker::Origin;
 use anyhow::{Context as _, Result, bail};
 use holdfast_beneath::RootedPath;
 use holdfast_host::RESTORE_MARKER;
-use holdfast_host::internal::Origin;
 use holdfast_proto::control::{ClusterStatus, NodeStatus};
 use serde::{Deserialize, Serialize};
 
 use super::Selection;
-use crate::clock::Clock;
-use crate::escape;
 
 /// The options and the progress of an unfinished restore, from which any node can resume it. It is stored as JSON in
 /// the extended attribute [`RESTORE_MARKER`] of the mount's top directory.
@@ -31,7 +31,7 @@ pub struct Marker {
     pub(crate) copying: bool,
     #[serde(default)]
     pub(crate) selection: Selection,
-    /// The name of this restore's directory in [`holdfast_host::SET_ASIDE`].
+    /// The name of this restore's directory in [`holdfast_config::defaults::SET_ASIDE`].
     #[serde(default = "name_by_time")]
     pub(crate) set_aside: String,
     /// The procedure that has written this marker. Without one, only an operator resumes the restore.

@@ -18,10 +18,7 @@ mod selection;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
-pub use crate::compat::Trees;
 pub(crate) use classes::SavedClasses;
-pub(crate) use compare::Kind;
 pub use compare::{Comparison, Rules};
 pub use plan::{Action, Plan};
 pub(crate) use selection::Extent;

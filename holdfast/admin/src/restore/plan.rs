@@ -7,10 +7,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 
+use holdfast_status::words;
+use holdfast_logging::escape;
 use holdfast_beneath::TooDeep;
 use holdfast_proto::control::Classes;
 
-use crate::{escape, words};
 
 /// The most subtrees that the summary names for each action.
 const SUBTREES_SHOWN: usize = 8;

@@ -3,10 +3,10 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use crate::escape;
 
 /// SQLite keeps parts of the database `NAME` in the files with these suffixes.
 const SIDE_FILES: [&str; 3] = ["-wal", "-shm", "-journal"];

@@ -6,11 +6,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use holdfast_config::defaults::SET_ASIDE;
 use holdfast_beneath::RootedPath;
-use holdfast_host::SET_ASIDE;
 use rand::prelude::*;
 
-use super::{Action, Comparison, Extent, Kind, Plan, Rules, Selection};
+use super::compare::Kind;
+use super::{Action, Comparison, Extent, Plan, Rules, Selection};
 
 type Files = BTreeMap<PathBuf, String>;
 

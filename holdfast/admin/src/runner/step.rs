@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use holdfast_status::internal::Key;
+use holdfast_status::Key;
 use holdfast_status::procedures::Progress;
 use serde::{Deserialize, Serialize};
 

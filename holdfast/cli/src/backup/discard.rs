@@ -2,15 +2,17 @@
 
 use std::path::Path;
 
+use holdfast_config::defaults::SET_ASIDE;
+use holdfast_status::words;
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use holdfast_admin::restore::aside;
 use holdfast_admin::restore::marker::{Marker, active_here, lock};
-use holdfast_daemon::backup::SET_ASIDE;
 
 use crate::local::Target;
 use crate::output::say;
-use crate::{escape, question, words};
+use crate::question;
 
 #[derive(Args)]
 pub struct Discard {

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use holdfast_logging::escape;
 use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_admin::procedures::restore;
 
 use super::restore::Restore;
-use crate::escape;
 use crate::local::Target;
 use crate::output::say;
 use crate::procedure::{Flags, Screen, config_file};

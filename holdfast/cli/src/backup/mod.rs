@@ -13,20 +13,20 @@ mod setup;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
+use holdfast_admin::backup::{Upkeep, check_releasable, self, Listed, Origin, Repository};
+use holdfast_status::words;
+use holdfast_admin::error::Result;
+use holdfast_host::SETTINGS_FILE;
 use clap::Subcommand;
-use holdfast_admin::backup::internal::{Upkeep, check_releasable};
-use holdfast_admin::backup::{self, Listed, Origin, Repository};
 use holdfast_config::defaults::CONFIG_FILE;
-use holdfast_daemon::backup::SETTINGS_FILE;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::snapshot::backups_client::BackupsClient;
 use holdfast_proto::snapshot::record_request::Fact;
 use holdfast_proto::snapshot::{FinishedCommand, RecordRequest};
 
-use crate::error::Result;
-use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
+use crate::local::{Target, block_on};
 use crate::output::{Terminal, say};
-use crate::words;
 
 #[derive(Subcommand)]
 pub enum Backup {

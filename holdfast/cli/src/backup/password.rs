@@ -1,12 +1,13 @@
 //! `holdfast backup confirm-password`: the operator shows that they have the password, which must outlive the nodes.
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_admin::procedures::backups::{confirm_password, password_in};
 
 use crate::local::Target;
 use crate::output::say;
 use crate::procedure::config_file;
-use crate::{escape, question};
+use crate::question;
 
 /// Asks for the password, and ends the problem `backup-password-unsaved` if it is right. Returns false without an answer.
 pub(super) fn ask(target: &Target) -> Result<bool> {

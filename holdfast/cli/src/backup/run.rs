@@ -6,10 +6,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use holdfast_admin::backup::{Job, Occasion, self, Failed, SNAPSHOT, Source};
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use holdfast_admin::backup::internal::{Job, Occasion};
-use holdfast_admin::backup::{self, Failed, SNAPSHOT, Source};
 use holdfast_proto::snapshot::record_request::Fact;
 
 use super::{record, record_command, repository, settings, upkeep};
@@ -52,7 +51,7 @@ impl Run {
         let report = |fact| drop(record(target, fact));
         let repository = repository(target).and_then(|opened| {
             opened.check_program()?;
-            backup::internal::check_current(&opened, &target.resolve()?, &settings(target)).map(|()| opened)
+            backup::check_current(&opened, &target.resolve()?, &settings(target)).map(|()| opened)
         });
         let repository = repository.inspect_err(|error| {
             if self.once_per_cluster {

@@ -2,21 +2,22 @@
 
 use std::path::PathBuf;
 
+use holdfast_host::backups::PASSWORD_FILE;
+use holdfast_status::backups::{State as _, UnsavedPassword};
+use holdfast_logging::escape;
+use holdfast_status::view::Cluster;
+use holdfast_host::SETTINGS_FILE;
 use anyhow::Result;
 use clap::Args;
 use holdfast_admin::backup::{Origin, Repository};
 use holdfast_admin::procedures::Ended;
 use holdfast_admin::procedures::backups::{Job, NAME, calendar, installed_interval_s};
-use holdfast_daemon::backup::SETTINGS_FILE;
-use holdfast_daemon::host::backups::PASSWORD_FILE;
-use holdfast_daemon::report::backups::{State as _, UnsavedPassword};
-use holdfast_daemon::report::view::Cluster;
 
 use super::restore::Restore;
 use crate::local::Target;
 use crate::output::say;
 use crate::procedure::{Flags, Screen, config_file};
-use crate::{escape, question};
+use crate::question;
 
 /// The default interval between two backups.
 const EVERY_S: u64 = 15 * 60;

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use holdfast_status::words::{bytes, count};
 use holdfast_admin::check::{self, Checked};
 use serde_json::json;
 
 use crate::output::{Terminal, complain, print};
-use crate::words::{bytes, count};
 
 pub(super) fn run(directory: &Path, repair: bool, as_json: bool) -> anyhow::Result<ExitCode> {
     let (text, code) = verdict(&check::run(directory, repair, as_json, &Terminal)?, as_json);

@@ -6,12 +6,14 @@ mod text;
 
 use std::path::{Path, PathBuf};
 
+use holdfast_admin::client::Daemon;
+use holdfast_admin::error::{Error, Result};
+use holdfast_logging::escape;
 use clap::{Args, Subcommand};
 use holdfast_proto::control::{Classes as Listed, ListClassesRequest};
 
-use crate::error::{Error, Result};
-use crate::local::{Daemon, Target, block_on};
-use crate::{escape, output};
+use crate::local::{Target, block_on};
+use crate::output;
 
 /// The daemon may need a while, because it finds the name of each directory by searching that directory's parent.
 const ANSWER_WITHIN: std::time::Duration = std::time::Duration::from_secs(30);
@@ -129,7 +131,7 @@ fn report_and_apply_below(directory: &Path, all: bool, target: &Target) -> Resul
         format!(
             "{}: class {class}, also applied to {} below it.\n",
             escape::path(directory),
-            crate::words::count(applied.changed, "inode")
+            holdfast_status::words::count(applied.changed, "inode")
         )
     } else {
         format!(

@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::Path;
 
+use holdfast_admin::error::Result;
+use holdfast_logging::escape;
 use holdfast_admin::classes::{CLASS, explain};
 use holdfast_proto::control::Classes;
 
 use super::text;
-use crate::error::Result;
-use crate::escape;
 
 const SEAL: &str = "holdfast.seal";
 

@@ -3,13 +3,13 @@
 //! In the daemon's answer, `given` lists the directories that have a class of their own. `configured` lists the rules
 //! in `[classes]`, each with the class that its directory really has in `is`.
 
+use holdfast_monitoring::clock::Clock;
+use holdfast_logging::escape::{escape, printable};
 use holdfast_proto::control::{Classes, GivenClass};
 use holdfast_storage::meta::class::{Class, Close, Profile, Wait, is_call_record};
 use serde_json::json;
 use std::fmt::Write;
 
-use crate::clock::Clock;
-use crate::escape::{escape, printable};
 
 fn change_waits(profile: Profile) -> &'static str {
     match profile.write {

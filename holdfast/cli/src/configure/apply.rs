@@ -5,18 +5,18 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use holdfast_host::preflight::network::is_local;
+use holdfast_logging::escape::printable;
+use holdfast_admin::idle::Interrupts;
+use holdfast_admin::error::{Error, Result};
+use holdfast_status::view::Cluster;
 use clap::Args;
 use holdfast_admin::configure::{WITHIN, problems};
 use holdfast_admin::install;
 use holdfast_config::{Config, settings, text};
-use holdfast_daemon::escape::printable;
-use holdfast_daemon::preflight::network::is_local;
-use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, Change, NodeOutcome, Prepared};
 
 use super::{change_lines, connect};
-use crate::error::{Error, Result};
-use crate::idle::Interrupts;
 use crate::interruption;
 use crate::local::{Target, block_on};
 use crate::output::{complain, print};

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use holdfast_admin::error::Result;
+use holdfast_logging::escape::printable;
 use clap::Args;
 use holdfast_config::settings;
-use holdfast_daemon::escape::printable;
 use holdfast_proto::configure::{Change, DiffRequest, NodeSettings};
 use serde_json::{Value, json};
 
 use super::{change_lines, connect, unit_of, value};
-use crate::error::Result;
 use crate::local::{Target, block_on};
 use crate::output::print;
 

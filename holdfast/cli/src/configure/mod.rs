@@ -5,22 +5,22 @@ mod diff;
 mod timers;
 mod update;
 
+use holdfast_admin::client::Daemon;
+use holdfast_logging::escape::printable;
+use holdfast_status::Kind;
+use holdfast_admin::error::Result;
+use holdfast_status::view::Cluster;
 use anyhow::{bail, ensure};
 use holdfast_admin::nodes::Nodes;
 use holdfast_config::{Config, Review};
-use holdfast_daemon::escape::printable;
-use holdfast_daemon::report::Kind;
-use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::configure::Change;
 use holdfast_proto::configure::coordinator_client::CoordinatorClient;
 use holdfast_proto::control::{ClusterStatus, Notice};
 use tonic::transport::Channel;
 
-use crate::error::Result;
-use crate::local::{Daemon, Target};
+use crate::local::Target;
 pub use apply::Apply;
 pub use diff::Diff;
-#[doc(hidden)]
 pub use {timers::SetTimers, update::UpdateProfile};
 
 /// The largest answer that is accepted. It fits the settings of three nodes, each from a file of the largest size.

@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use holdfast_status::words;
 use holdfast_config::same_network;
 use holdfast_system::{Limit, Program, interfaces};
 
-use crate::words;
 
 const RESOLVED_WITHIN: Duration = Duration::from_secs(3);
 

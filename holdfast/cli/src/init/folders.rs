@@ -5,13 +5,13 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use holdfast_admin::internal::Profile;
+use holdfast_config::monitoring::WEB_TOKEN;
+use holdfast_admin::error::{Error, Result};
+use holdfast_admin::authority::{Authority, Pair, addresses_of};
+use holdfast_admin::profile::Profile;
 use holdfast_config::{Config, Node};
-use holdfast_daemon::host::files::WEB_TOKEN;
 
 use super::profile::{Placeholders, invalid};
-use crate::authority::{Authority, Pair, addresses_of};
-use crate::error::{Error, Result};
 
 /// An output directory that is being written.
 pub(super) struct OutputDirectory {

@@ -5,10 +5,10 @@
 use std::net::IpAddr;
 use std::path::Path;
 
+use holdfast_admin::error::{Error, Result};
+use holdfast_admin::profile::Profile as Definition;
 use clap::ValueEnum;
-use holdfast_admin::internal;
 
-use crate::error::{Error, Result};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Profile {
@@ -16,14 +16,13 @@ pub enum Profile {
     Kamailio,
     Asterisk,
     /// The name of another built-in profile, or a directory.
-    #[doc(hidden)]
     #[value(skip)]
     Other(&'static str),
 }
 
 impl Profile {
     pub(crate) fn parse(text: &str) -> std::result::Result<Self, String> {
-        let checked = internal::Profile::load(text).and_then(|profile| profile.check_units());
+        let checked = Definition::load(text).and_then(|profile| profile.check_units());
         checked.map_err(|error| describe(&error))?;
         // The text is leaked, because this released type must stay `Copy`. A process parses only one command line.
         Ok(Self::from_str(text, false).unwrap_or_else(|_| Self::Other(text.to_owned().leak())))
@@ -50,13 +49,13 @@ impl Profile {
         }
     }
 
-    pub(crate) fn load(self) -> Result<internal::Profile> {
-        internal::Profile::load(&self.source()).map_err(invalid)
+    pub(crate) fn load(self) -> Result<Definition> {
+        Definition::load(&self.source()).map_err(invalid)
     }
 }
 
 fn describe(error: &anyhow::Error) -> String {
-    let lines: Vec<String> = format!("{error:#}").lines().map(crate::escape::printable).collect();
+    let lines: Vec<String> = format!("{error:#}").lines().map(holdfast_logging::escape::printable).collect();
     lines.join("\n")
 }
 

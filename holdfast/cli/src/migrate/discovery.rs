@@ -7,16 +7,18 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use holdfast_status::words;
+use holdfast_logging::escape;
+use holdfast_host::local_directories::binds;
+use holdfast_admin::migrate::{Common, is_shared, ownership};
+use holdfast_admin::profile::{CERTBOT, Profile};
 use anyhow::{Result, bail};
-use holdfast_admin::internal::{CERTBOT, Common, Profile, is_shared};
-use holdfast_admin::migrate::ownership;
 use holdfast_config::{ClassRule, Unit, UnitControl, edit};
-use holdfast_host::migration::binds;
 use holdfast_host::{databases, services};
 use holdfast_system::links;
 
 use crate::output::say;
-use crate::{escape, question, words};
+use crate::question;
 
 /// The PBX whose settings are examined.
 pub(crate) struct Discovery<'a> {

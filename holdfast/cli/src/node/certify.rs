@@ -3,13 +3,13 @@
 
 use std::path::{Path, PathBuf};
 
+use holdfast_monitoring::clock::Clock;
+use holdfast_admin::authority::{Authority, Pair, addresses_of};
 use anyhow::{Context as _, bail};
 use clap::Args;
 use holdfast_config::{atomic_file, tls_files};
 
 use super::change::Here;
-use crate::authority::{Authority, Pair, addresses_of};
-use crate::clock::Clock;
 use crate::init::folders::file;
 use crate::output::print;
 

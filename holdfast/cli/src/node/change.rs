@@ -3,18 +3,19 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use holdfast_status::Kind;
+use holdfast_admin::error::Error;
+use holdfast_admin::client::Daemon;
+use holdfast_logging::escape::printable;
 use anyhow::Context as _;
 use clap::Args;
 use holdfast_config::Config;
-use holdfast_daemon::report::Kind;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::places_client::PlacesClient;
 use holdfast_proto::control::{ChangeAnswer, ChangeRequest, Member};
 
-use crate::error::Error;
-use crate::escape::printable;
 use crate::init::parse;
-use crate::local::{Daemon, block_on};
+use crate::local::block_on;
 use crate::output::{complain, print};
 
 /// The time limit for the daemon's answer, which includes its wait for its peers.

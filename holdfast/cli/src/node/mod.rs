@@ -48,7 +48,6 @@ pub enum Node {
         #[command(flatten)]
         wait: crate::outcome::WaitForPbx,
     },
-    #[doc(hidden)]
     #[command(skip)]
     Drain(Drain),
     /// Let a drained node become active again

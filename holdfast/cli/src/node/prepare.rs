@@ -2,17 +2,17 @@
 
 use std::path::PathBuf;
 
+use holdfast_host::preflight::network::is_local;
+use holdfast_logging::escape::printable;
+use holdfast_status::absence::Absence;
+use holdfast_status::view::Cluster;
+use holdfast_host::{leaving, survey};
 use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_admin::install;
 use holdfast_admin::nodes::Nodes;
 use holdfast_config::{Config, Vip, defaults};
-use holdfast_daemon::host::{leaving, survey};
-use holdfast_daemon::preflight::network::is_local;
-use holdfast_daemon::report::internal::Absence;
-use holdfast_daemon::report::view::Cluster;
 
-use crate::escape::printable;
 use crate::output::say;
 use crate::{local, question};
 

@@ -8,19 +8,20 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use holdfast_status::words;
+use holdfast_monitoring::clock::Clock;
+use holdfast_proto::joining::RedeemRequest;
+use holdfast_logging::escape;
+use holdfast_proto::joining::joining_client::JoiningClient;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{Configuration, ConfigurationRequest, JoinToken, Member};
-use holdfast_proto::internal::joining::RedeemRequest;
-use holdfast_proto::internal::joining::joining_client::JoiningClient;
 use holdfast_proto::route::Route;
 use holdfast_replicator::runtime::clock::{boottime, unix_ms};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::pem;
-use crate::clock::Clock;
-use crate::{escape, words};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const ADMITTED_WITHIN: Duration = Duration::from_secs(60);

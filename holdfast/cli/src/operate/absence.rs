@@ -6,14 +6,14 @@
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_admin::client::Daemon;
+use holdfast_logging::escape::printable;
+use holdfast_status::absence::{Absence, Obstacle, Outlook};
+use holdfast_admin::error::{Error, Result};
+use holdfast_status::view::Cluster;
 use holdfast_admin::outcome::POLL;
-use holdfast_daemon::report::internal::{Absence, Obstacle, Outlook};
-use holdfast_daemon::report::view::Cluster;
 use tokio::time::{Instant, sleep};
 
-use crate::error::{Error, Result};
-use crate::escape::printable;
-use crate::local::Daemon;
 use crate::output::say;
 
 /// How long the command waits for a catch-up, unless `--timeout` says otherwise.

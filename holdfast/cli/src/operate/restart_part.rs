@@ -3,17 +3,20 @@
 
 use std::time::Duration;
 
-use holdfast_admin::internal::{obstacle_to_start_of, surveyed_status};
+use holdfast_status::Key;
+use holdfast_admin::pbx::{obstacle_to_start_of, surveyed_status};
+use holdfast_proto::UnitState;
+use holdfast_logging::escape::printable;
+use holdfast_admin::idle::Interrupts;
+use holdfast_admin::error::{Error, Result};
+use holdfast_admin::client::Daemon;
+use holdfast_status::view::Cluster;
 use holdfast_admin::outcome::{State, Waiter};
-use holdfast_daemon::report::internal::{Key, UnitState};
-use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::control::{AgentReport, UnitStatus};
 
 use super::{check_images, give};
-use crate::error::{Error, Result};
-use crate::escape::printable;
-use crate::idle::{Interrupts, WhenIdle};
-use crate::local::{Daemon, Target};
+use crate::idle::WhenIdle;
+use crate::local::Target;
 use crate::output::say;
 
 /// The command gives up when the part has been neither healthy, starting nor stopping for this long.

@@ -8,23 +8,24 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
+use holdfast_admin::client::Daemon;
+use holdfast_admin::pbx::surveyed_status;
+use holdfast_logging::escape;
+use holdfast_host::compared::{is_equal, has_same_readers};
+use holdfast_status::software::outdated_files;
 use anyhow::{Result, bail, ensure};
 use clap::Args;
-use holdfast_admin::internal::surveyed_status;
 use holdfast_admin::nodes::Nodes;
 use holdfast_config::redact::Redactor;
-use holdfast_daemon::host::compared::is_equal;
-use holdfast_daemon::report::software::outdated_files;
 use holdfast_host::ANSWER_WITHIN;
-use holdfast_host::compared::has_same_readers;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::software::{Entry, Files, Tree};
 use holdfast_system::{Limit, Program};
 
 use super::reachable;
-use crate::local::{Daemon, Target};
+use crate::local::Target;
 use crate::output::say;
-use crate::{escape, procedure, question};
+use crate::{procedure, question};
 
 #[derive(Args)]
 pub struct SyncFiles {

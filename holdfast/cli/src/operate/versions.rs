@@ -5,17 +5,17 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_admin::client::Daemon;
+use holdfast_logging::escape::printable;
+use holdfast_status::{Kind, Key};
+use holdfast_admin::error::{Error, Result};
+use holdfast_status::view::Cluster;
 use clap::Args;
 use holdfast_admin::procedures::upgrade::{self, accept};
-use holdfast_daemon::report::Kind;
-use holdfast_daemon::report::internal::Key;
-use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::control::ClusterStatus;
 
 use super::{active_agent, reachable, start};
-use crate::error::{Error, Result};
-use crate::escape::printable;
-use crate::local::{Daemon, Target};
+use crate::local::Target;
 use crate::output::say;
 use crate::procedure::{Flags, Screen};
 

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use holdfast_status::{Kind, Key};
+use holdfast_admin::client::Daemon;
+use holdfast_status::view::Cluster;
 use anyhow::{Result, ensure};
 use clap::Subcommand;
 use holdfast_admin::outcome::{State, Waiter};
-use holdfast_daemon::report::Kind;
-use holdfast_daemon::report::internal::Key;
-use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::control::AgentReport;
 
 use super::{active_agent, give};
-use crate::local::{self, Daemon, Target};
+use crate::local::{self, Target};
 use crate::output::say;
 
 const TAKEN_WITHIN: Duration = Duration::from_secs(30);

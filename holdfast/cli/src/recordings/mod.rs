@@ -13,6 +13,10 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use holdfast_status::words;
+use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
+use holdfast_admin::error::{Error, Result};
+use holdfast_logging::escape;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use holdfast_config::binds::Mounts;
@@ -23,10 +27,8 @@ use holdfast_proto::recordings::{HoldRequest, Item, ListRequest, PurgeRequest, R
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use crate::error::{Error, Result};
-use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
+use crate::local::{Target, block_on};
 use crate::output::{Reader, complain, print};
-use crate::{escape, words};
 use text::Listing;
 
 #[derive(Args)]

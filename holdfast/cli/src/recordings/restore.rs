@@ -7,6 +7,9 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use holdfast_admin::client::ANSWER_WITHIN;
+use holdfast_admin::error::{Error, Result};
+use holdfast_logging::escape;
 use bytes::Bytes;
 use clap::Args;
 use holdfast_admin::recordings::{NewFile, create_parents, guess_access};
@@ -16,9 +19,7 @@ use holdfast_recordings::is_within;
 use holdfast_storage::error::chain;
 
 use super::{Active, text};
-use crate::error::{Error, Result};
-use crate::escape;
-use crate::local::{ANSWER_WITHIN, Target};
+use crate::local::Target;
 use crate::output::{complain, print};
 
 /// The longest part of a name that is kept in front of `.restored-ID`, and the longest extension behind it.
@@ -158,7 +159,7 @@ impl Restore {
         found.retain(|_, found| found.newest.is_some());
         left_out.retain(|path| !found.contains_key(path));
         if !left_out.is_empty() {
-            let files = crate::words::count(left_out.len() as u64, "deleted file");
+            let files = holdfast_status::words::count(left_out.len() as u64, "deleted file");
             complain(&format!("Left out {files}. Add --deleted to restore those too."));
         }
         Ok((found, has_succeeded))

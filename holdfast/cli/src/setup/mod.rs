@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use holdfast_admin::procedures::{Ended, setup};
@@ -17,7 +18,7 @@ use crate::local::{self, Target};
 use crate::outcome::parse_timeout;
 use crate::output::{print, say};
 use crate::procedure::{Flags, Screen};
-use crate::{cluster, escape, question};
+use crate::{cluster, question};
 
 /// Create a cluster on this server, and print the command that joins each of the other two
 ///

@@ -7,11 +7,15 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use holdfast_status::{snapshot_json, words};
+use holdfast_status::snapshot::{is_readable, state};
+use holdfast_logging::escape::printable;
+use holdfast_admin::error::{Error, Result};
+use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
+use holdfast_monitoring::events::time;
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets};
-use holdfast_daemon::events::time;
-use holdfast_daemon::report::snapshot_json;
-use holdfast_daemon::snapshot::{check_name, is_readable, state};
+use holdfast_daemon::snapshot::check_name;
 use holdfast_proto::control;
 use holdfast_proto::snapshot::create_event::Event;
 use holdfast_proto::snapshot::snapshots_client::SnapshotsClient;
@@ -19,10 +23,8 @@ use holdfast_proto::snapshot::{CreateEvent, CreateRequest, DeleteAnswer, DeleteR
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
-use crate::error::{Error, Result};
-use crate::escape::printable;
-use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
-use crate::{output, words};
+use crate::local::{Target, block_on};
+use crate::output;
 
 const NO_SNAPSHOT: Error = Error::Incomplete("the snapshot");
 /// The exit code of `run` for a failure of its own, as in `env` and `timeout`.

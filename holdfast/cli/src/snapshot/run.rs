@@ -7,6 +7,9 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{ExitCode, ExitStatus};
 
+use holdfast_admin::client::ANSWER_WITHIN;
+use holdfast_admin::error::Result;
+use holdfast_logging::escape;
 use clap::Args;
 use holdfast_proto::control::Snapshot;
 use holdfast_proto::snapshot::create_event::Event;
@@ -18,9 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tonic::Streaming;
 
 use super::{Client, NO_SNAPSHOT, RUN_FAILED, complain};
-use crate::error::Result;
-use crate::escape;
-use crate::local::{ANSWER_WITHIN, Target, block_on};
+use crate::local::{Target, block_on};
 
 const CANNOT_EXECUTE: u8 = 126;
 const NOT_FOUND: u8 = 127;

@@ -11,16 +11,16 @@ mod watch;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
+use holdfast_monitoring::clock::Clock;
+use holdfast_status::{json, json_without_daemon};
+use holdfast_admin::error::Result;
+use holdfast_status::view::Cluster;
 use clap::Args;
 use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest};
 
-use crate::clock::Clock;
-use crate::error::Result;
-use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
+use crate::local::{Target, block_on};
 use crate::output;
-pub use holdfast_daemon::report::json;
-use holdfast_daemon::report::json_without_daemon;
-use holdfast_daemon::report::view::Cluster;
 pub use text::text;
 
 const HELP: &str = "\
@@ -94,7 +94,7 @@ async fn ask(socket: PathBuf) -> Result<ClusterStatus> {
             .await
     };
     // The time limit covers connecting and answering together.
-    let silent = crate::error::Error::Silent {
+    let silent = holdfast_admin::error::Error::Silent {
         socket: socket.clone(),
         after: ANSWER_WITHIN,
     };

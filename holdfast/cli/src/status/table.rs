@@ -1,14 +1,14 @@
 //! The table of the nodes.
 
+use holdfast_status::view::{Cluster, LAG_UNKNOWN, Node};
+use holdfast_status::words;
+use holdfast_proto::UnitState;
+use holdfast_logging::escape::printable;
 use comfy_table::{CellAlignment, ColumnConstraint, Table, presets};
-use holdfast_daemon::escape::printable;
-use holdfast_daemon::report::internal::UnitState;
-use holdfast_daemon::report::view::{Cluster, LAG_UNKNOWN, Node};
 use holdfast_proto::control::{CopyProgress, Role};
 use textwrap::core::display_width;
 
 use super::page::WIDTH;
-use crate::words;
 
 const HEAD: [&str; 11] = [
     "NODE",

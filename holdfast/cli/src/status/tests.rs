@@ -1,11 +1,12 @@
 //! What is shown for a healthy cluster, and for each thing that can be wrong with one.
 
+use holdfast_status::json;
 use holdfast_proto::control::{
     AgentReport, ClusterStatus, CopyProgress, Failover, NodeStatus, Notice, PeerView, Role, Scrub, ScrubResult,
     UnitStatus,
 };
 
-use super::{Clock, json, text};
+use super::{Clock, text};
 
 const CLOCK: Clock = Clock {
     now_unix_ms: 1_700_000_000_000,

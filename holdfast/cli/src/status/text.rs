@@ -1,18 +1,16 @@
 //! The long form of status: the verdict, the problems, and then the details.
 
+use holdfast_status::{jobs, Assessment, Health, Problem, Severity, words};
+use holdfast_monitoring::clock::Clock;
+use holdfast_status::backups::{AppendOnly, State as _, verified_unix_ms};
+use holdfast_status::snapshot::{is_readable, last_successes};
+use holdfast_status::intended::is_intended;
+use holdfast_status::view::{Cluster, Node, phases};
 use anstyle::{AnsiColor, Style};
-use holdfast_daemon::report::backups::{AppendOnly, State as _, verified_unix_ms};
-use holdfast_daemon::report::intended::is_intended;
-use holdfast_daemon::report::jobs;
-use holdfast_daemon::report::view::{Cluster, Node, phases};
-use holdfast_daemon::report::{self, Assessment, Health, Problem, Severity};
-use holdfast_daemon::snapshot::{is_readable, last_successes};
 use holdfast_proto::control::{ClusterStatus, Scrub};
 
 use super::page::{Page, WIDTH};
 use super::table;
-use crate::clock::Clock;
-use crate::words;
 
 /// The path at which the package installs the manual's list of problems.
 const PROBLEMS_PAGE: &str = "/usr/share/holdfast/docs/problems.md";
@@ -29,7 +27,7 @@ pub fn text(status: &ClusterStatus, clock: &Clock) -> String {
 
 pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> String {
     let cluster = Cluster::of(status);
-    let assessment = report::assess(status);
+    let assessment = holdfast_status::assess(status);
     let mut page = Page::new(colour, WIDTH);
     headline(&mut page, status, &assessment);
     problems(&mut page, &assessment.problems, clock);
@@ -55,7 +53,7 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
         page.styled("", line, if number == 0 { BOLD } else { Style::new() });
     }
     readiness(&mut page, &cluster, clock);
-    if let Some(why) = report::internal::why_ready_is_not_enough(&cluster, &assessment) {
+    if let Some(why) = holdfast_status::why_ready_is_not_enough(&cluster, &assessment) {
         page.line("  ", &why);
     }
     healthy_runs(&mut page, &cluster, clock);
@@ -73,7 +71,7 @@ pub(super) fn headline(page: &mut Page, status: &ClusterStatus, assessment: &Ass
         Health::Degraded => YELLOW,
         Health::Critical => RED,
     };
-    page.styled("", &report::headline(status, assessment), style.bold());
+    page.styled("", &holdfast_status::headline(status, assessment), style.bold());
 }
 
 fn problems(page: &mut Page, problems: &[Problem], clock: &Clock) {

@@ -4,10 +4,11 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use holdfast_status::json;
+use holdfast_admin::error::{Error, Result};
 use tokio::time::MissedTickBehavior;
 
-use super::{ask, exit_code, for_stdout, json, json_without_daemon};
-use crate::error::{Error, Result};
+use super::{ask, exit_code, for_stdout, json_without_daemon};
 use crate::output::{self, Reader};
 
 const SHOW_CURSOR: &str = "\x1b[?25h";

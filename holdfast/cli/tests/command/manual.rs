@@ -462,9 +462,7 @@ fn every_problem_id_has_an_entry() {
         .iter()
         .flat_map(|title| title.split([' ', '`', ',', '[', ']']))
         .collect();
-    let missing = holdfast_daemon::report::catalog::ALL
-        .iter()
-        .filter(|id| !documented.contains(**id));
+    let missing = holdfast_status::Kind::ALL.iter().map(|kind| kind.id()).filter(|id| !documented.contains(id));
     assert_none(
         &missing
             .map(|id| format!("{id} has no heading or table row"))

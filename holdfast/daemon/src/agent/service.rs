@@ -6,6 +6,7 @@
 
 use super::AgentLink;
 use crate::backup::RestoreGuard;
+use holdfast_status::Key;
 use holdfast_fuse_mount::traffic;
 use holdfast_proto::control::agent_server::Agent;
 use holdfast_proto::control::{self, AgentReport, LeaseFacts};
@@ -14,7 +15,6 @@ use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::register;
 use holdfast_replicator::runtime::clock::boottime_ms;
-use holdfast_status::internal::Key;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};

@@ -1,12 +1,11 @@
 //! Records the health of the backup job that ships with Holdfast. The records are stored in the register with the
 //! operator's orders, so they survive restarts.
 
+use holdfast_status::{Key, Pair, jobs, orders};
 use holdfast_proto::snapshot::backups_server::{Backups, BackupsServer};
 use holdfast_proto::snapshot::record_request::Fact;
 use holdfast_proto::snapshot::{RecordAnswer, RecordRequest};
 use holdfast_replicator::register::{self, Environment as _};
-use holdfast_status::internal::{Key, Pair};
-use holdfast_status::{jobs, orders};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 

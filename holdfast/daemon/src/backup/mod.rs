@@ -5,15 +5,16 @@ mod restore;
 
 pub(crate) use health::is_shutting_down;
 pub(crate) use health::{record_outcome, server};
-pub use holdfast_host::{RESTORE_MARKER, SET_ASIDE, SETTINGS_FILE};
+use holdfast_config::defaults::SET_ASIDE;
+use holdfast_status::Key;
+use holdfast_monitoring::cadence::next_turn;
+use holdfast_host::SETTINGS_FILE;
 pub(crate) use restore::{RestoreGuard, refuse_during_restore, unfinished_restore};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use holdfast_monitoring::internal::next_turn;
-use holdfast_status::internal::Key;
 use holdfast_storage::types::Ino;
 
 use crate::local::LocalNode;

@@ -1,7 +1,7 @@
 //! Describes differences and repairs to the operator.
 
-use crate::escape;
 use crate::local::LocalNode;
+use holdfast_logging::escape;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::IntegrityError;
 use holdfast_replicator::integrity::check::{Outcome, Subject};
@@ -97,7 +97,7 @@ impl Paths {
     /// Returns a path to the inode, found through its parent directories.
     pub(super) fn find(&self, local: &LocalNode, ino: Ino) -> Option<String> {
         let may_go_on = |entries| self.read.fetch_add(entries as u64, Ordering::Relaxed) <= READ_MAX;
-        let path = crate::paths::path_while(local.handle.store(), ino, &may_go_on).ok()?;
+        let path = holdfast_host::paths::path_while(local.handle.store(), ino, &may_go_on).ok()?;
         Some(format!("/{path}"))
     }
 }

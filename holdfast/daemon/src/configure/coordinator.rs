@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_logging::escape;
 use futures::future::join_all;
 use holdfast_config::text;
 use holdfast_proto::configure::coordinator_server::Coordinator;
@@ -19,7 +20,6 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::participant::{ParticipantService, RELOAD_WAIT_MAX};
-use crate::escape;
 use crate::local::LocalNode;
 use crate::orders::Register;
 use crate::peers::PeerError;

@@ -8,6 +8,8 @@ mod install;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use holdfast_host::preflight;
+use holdfast_logging::escape;
 use holdfast_config::Unit;
 use holdfast_config::edit::{self, Replacement};
 use holdfast_config::{Finding, Review, Severity, render, settings, text};
@@ -25,7 +27,6 @@ use crate::peers::admit;
 use crate::recordings::Sessions;
 use crate::sync::blocking;
 use crate::sync::lock;
-use crate::{escape, preflight};
 
 /// A transaction expires after this time, in case its coordinator has disappeared.
 const EXPIRES_AFTER: Duration = Duration::from_secs(60);

@@ -20,10 +20,7 @@ use crate::peers::{Peers, admit};
 use crate::software::{load_image, mark_as_copy};
 use crate::sync::blocking;
 
-pub use holdfast_host::{
-    backups, compared, equipment, files, leaving, migration, mounts, network_files, run, services, survey,
-};
-pub use holdfast_status::view::is_up;
+use holdfast_host::{backups, equipment, leaving, migration};
 pub(crate) use restart::state as restart_state;
 pub(crate) use watch::{Surveyed, watch};
 
@@ -100,7 +97,7 @@ impl Machine for HostService {
         let dismiss = move || {
             leaving::ensure_possible(&running)?;
             if !request.get_ref().check_only {
-                leaving::mark(&running, leaving::Left::AsStandby)?;
+                leaving::mark(&running, holdfast_host::jobs::Left::AsStandby)?;
                 leaving::start_service("leave --standby")?;
             }
             Ok(())

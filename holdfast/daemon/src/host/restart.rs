@@ -7,16 +7,17 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use holdfast_status::Key;
+use holdfast_status::view::is_up;
 use anyhow::{Result, ensure};
 use holdfast_config::monitoring::Monitoring;
 use holdfast_config::{Config, ConfigError, settings, version};
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{NodeStatusRequest, RestartState, Role};
 use holdfast_proto::setup::RestartRequest;
-use holdfast_status::internal::Key;
 use holdfast_system::systemctl;
 
-use super::{HostService, is_up};
+use super::HostService;
 use crate::local::LocalNode;
 use crate::sync::blocking;
 

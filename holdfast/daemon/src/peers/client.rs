@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use holdfast_status::words;
 use holdfast_config::Node;
 use holdfast_proto::route::Route;
 use tokio::sync::mpsc;
@@ -12,7 +13,6 @@ use tonic::{Code, Response, Status};
 
 use crate::live::{Current, Live};
 use crate::sync::lock;
-use crate::words;
 
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(2);
 const KEEPALIVE_WITHIN: Duration = Duration::from_secs(3);

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
+use holdfast_replicator::runtime::net::{key_fingerprint, retirement};
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
-use holdfast_replicator::internal::{key_fingerprint, retirement};
 use holdfast_replicator::runtime::net::tls::node_name;
 use tonic::Status;
 use tonic::service::Routes;

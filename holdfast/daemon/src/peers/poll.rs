@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use holdfast_monitoring::internal::next_turn;
+use holdfast_status::agent_report::findings_of;
+use holdfast_monitoring::cadence::next_turn;
 use holdfast_placement::{Facts, Finding, Findings, Node};
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{NodeStatus, NodeStatusRequest};
@@ -13,7 +14,6 @@ use holdfast_replicator::exchange::EVERY_MS;
 use holdfast_replicator::membership::Snapshot;
 use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_replicator::runtime::clock::unix_ms;
-use holdfast_status::internal::findings_of;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_monitoring::internal::next_turn;
+use holdfast_status::Key;
+use holdfast_proto::UnitState;
+use holdfast_monitoring::cadence::next_turn;
+use holdfast_status::sameness::{self, PortWatch, ServerWatch, Settings};
 use holdfast_proto::control::{AgentReport, Notice};
 use holdfast_replicator::runtime::clock::boottime_ms;
-use holdfast_status::internal::{self as rules, Key, PortWatch, ServerWatch, Settings, UnitState};
 
 use crate::agent::AgentLink;
 use crate::local::LocalNode;
@@ -71,10 +73,10 @@ fn healthy_ports(report: &AgentReport) -> Option<BTreeSet<u32>> {
 /// server's settings nor any ports, so there is nothing to wait for.
 pub(crate) fn awaits_ports(local: &LocalNode, agent: Option<&AgentReport>, register: &Register) -> bool {
     let reports_ports = agent.is_some_and(|report| !report.server.is_empty() && has_critical_unit(report));
-    reports_ports && local.is_active() && register.inspect(|orders| rules::awaits_ports(orders, &local.node().name))
+    reports_ports && local.is_active() && register.inspect(|orders| sameness::awaits_ports(orders, &local.node().name))
 }
 
 pub(crate) fn missing_ports(local: &LocalNode, register: &Register) -> Option<Notice> {
-    let notice = register.inspect(|orders| rules::missing_ports(orders, &local.node().name));
+    let notice = register.inspect(|orders| sameness::missing_ports(orders, &local.node().name));
     notice.filter(|_| local.is_active())
 }

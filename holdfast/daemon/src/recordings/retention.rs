@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use holdfast_recordings::purge::{Survey, Edited, HoldEdit, Purge};
 use anyhow::{Context as _, Result, ensure};
 use holdfast_fuse_mount::recordings::session::Session;
 use holdfast_proto::recordings::retention_server::Retention;
@@ -15,9 +16,7 @@ use holdfast_proto::recordings::{
 };
 use holdfast_recordings::active::{Active as _, lock};
 use holdfast_recordings::hold::as_reason;
-use holdfast_recordings::internal::Survey;
 use holdfast_recordings::policy::{self, Deadline};
-use holdfast_recordings::purge::{Edited, HoldEdit, Purge};
 use holdfast_recordings::{Error, Volume as _, carried, catalog, deletions, is_within};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};

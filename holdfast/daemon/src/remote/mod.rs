@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_replicator::runtime::net::RateLimit;
+use holdfast_monitoring::cadence::next_turn;
 use holdfast_config::Timers;
 use holdfast_host::preflight::network::round_trip;
-use holdfast_monitoring::internal::next_turn;
-use holdfast_replicator::internal::{RateLimit, log_bytes_written};
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::runtime::clock::boottime_ms;
 use tokio::time::sleep;
@@ -100,7 +100,7 @@ pub(crate) async fn watch_writes(local: Arc<LocalNode>) {
     let remote = &local.live.remote;
     loop {
         let earlier = local.view();
-        let written = log_bytes_written(&local.handle);
+        let written = local.handle.log_bytes_written();
         lock(&remote.timeline).observe(boottime_ms(), earlier.sequenced, written);
         sleep(MOMENT).await;
         let view = local.view();

@@ -6,7 +6,7 @@ use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use holdfast_replicator::internal::{RateLimit, set_rate};
+use holdfast_replicator::runtime::net::{RateLimit, set_rate};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::watch;

@@ -159,7 +159,7 @@ impl Scrubber {
 fn still_corrupt(repairer: &Repairer) -> Vec<String> {
     let left = repairer.integrity.damage().left.clone();
     let sentences = left.into_iter().take(CORRUPT_NAMED).map(|((ino, number), why)| {
-        let path = crate::paths::path(repairer.local.handle.store(), ino);
+        let path = holdfast_host::paths::path(repairer.local.handle.store(), ino);
         let path = path.map_or_else(|_| String::new(), |path| format!(" (/{path})"));
         format!("inode {ino}{path}, block at {}: {why}", number * BLOCK)
     });

@@ -2,7 +2,8 @@
 //! old content of data that changes after the snapshot.
 
 use crate::local::LocalNode;
-use crate::{background, escape};
+use crate::background;
+use holdfast_logging::escape;
 use holdfast_config::{Config, defaults};
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind};

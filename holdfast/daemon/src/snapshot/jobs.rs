@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_proto::internal::backups::jobs_server::{Jobs, JobsServer};
-use holdfast_proto::internal::backups::{State, StateSet, TurnRequest, TurnTaken};
+use holdfast_proto::backups::jobs_server::{Jobs, JobsServer};
+use holdfast_status::Key;
+use holdfast_proto::backups::{State, StateSet, TurnRequest, TurnTaken};
 use holdfast_replicator::register::turns::Rivals;
-use holdfast_status::internal::Key;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};

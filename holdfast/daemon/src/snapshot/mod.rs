@@ -14,7 +14,6 @@ mod view;
 
 pub(crate) use barrier::server as barrier_server;
 pub(crate) use directories::remove_leftovers;
-pub use holdfast_status::snapshot::{is_readable, last_successes, state};
 
 pub(crate) use jobs::server as jobs_server;
 pub(crate) use registry::Registry;

@@ -183,7 +183,7 @@ impl Drop for Reservation<'_> {
 
 /// Returns a name such as `20260301T031500Z`, with a number appended if that is taken.
 fn unused_name(entries: &BTreeMap<String, Arc<Entry>>, now_unix_ms: u64) -> String {
-    let time = crate::events::time::rfc3339(now_unix_ms).replace(['-', ':'], "");
+    let time = holdfast_monitoring::events::time::rfc3339(now_unix_ms).replace(['-', ':'], "");
     let first = format!("{}Z", time.split('.').next().unwrap_or_default());
     let mut name = first.clone();
     for number in 2.. {

@@ -4,7 +4,8 @@
 use super::directories;
 use super::registry::Entry;
 use crate::local::LocalNode;
-use crate::{escape, words};
+use holdfast_status::words;
+use holdfast_logging::escape;
 use holdfast_config::Config;
 use holdfast_fuse_mount::{MountError, Mounted, Reach};
 use holdfast_replicator::Rotten;

@@ -9,12 +9,12 @@ mod images;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use holdfast_status::{Record, words};
+use holdfast_proto::UnitState;
 use holdfast_host::compared;
 use holdfast_proto::control::{AgentReport, DataVersion, RecordedImage};
 use holdfast_proto::software::software_server::{Software, SoftwareServer};
 use holdfast_proto::software::{AcceptRequest, Done, Files, ImageRequest, ReadFilesRequest, RestoredRequest, Written};
-use holdfast_status::internal::Record;
-use holdfast_status::internal::UnitState;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
@@ -24,7 +24,6 @@ use crate::local::LocalNode;
 use crate::orders::Register;
 use crate::peers::{Peers, admit};
 use crate::sync::blocking;
-use crate::words;
 
 pub(crate) struct SoftwareService {
     local: Arc<LocalNode>,

@@ -62,7 +62,7 @@ impl ChangedFiles {
     pub(crate) fn log_files(&self) {
         let unlogged = std::mem::take(&mut *lock(&self.unlogged));
         for (what, files) in unlogged {
-            let (names, unfound) = crate::paths::of_files(self.handle.store(), &files, ENTRIES_READ_MAX);
+            let (names, unfound) = holdfast_host::paths::of_files(self.handle.store(), &files, ENTRIES_READ_MAX);
             for chunk in names.chunks(FILES_LOGGED) {
                 tracing::warn!(files = %chunk.join(", "), "{what}");
             }
@@ -85,7 +85,7 @@ impl ChangedFiles {
         }
         let changed = &dropped.changed;
         let created = changed.named.values();
-        let created: Vec<String> = created.map(crate::escape::quoted).collect();
+        let created: Vec<String> = created.map(holdfast_logging::escape::quoted).collect();
         let files = changed.files.iter().copied();
         let existing: Vec<Ino> = files.filter(|ino| !changed.named.contains_key(ino)).collect();
         self.queue_for_log("changes to these files were discarded", &existing);
@@ -119,7 +119,7 @@ impl ChangedFiles {
         let files: Vec<_> = files.iter().filter(|ino| self.is_file(**ino)).collect();
         let names: Vec<_> = files
             .iter()
-            .filter_map(|ino| crate::paths::path(self.handle.store(), **ino).ok())
+            .filter_map(|ino| holdfast_host::paths::path(self.handle.store(), **ino).ok())
             .map(|path| format!("/{path}"))
             .take(FILES_NAMED)
             .collect();

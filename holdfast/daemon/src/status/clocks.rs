@@ -1,8 +1,9 @@
 //! Detects wall clocks that differ between nodes. Files get their times from the active node's clock, so a failover
 //! would make those times jump.
 
+use holdfast_status::words;
+
 use crate::peers::Heard;
-use crate::words;
 
 /// The smallest difference that is reported. The answer that carries a peer's time may be delayed by half of this.
 /// Synchronized clocks differ by milliseconds.

@@ -19,17 +19,15 @@ use crate::orders::Register;
 use crate::peers::Peers;
 use crate::recordings::Sessions;
 use crate::repair::Scrubber;
-use crate::report;
 use crate::resync::Offers;
 use crate::snapshot::Registry;
 use crate::space::Warnings;
 use crate::sync::blocking;
+use holdfast_monitoring::cadence::next_turn;
 use holdfast_monitoring::Monitor;
 use holdfast_monitoring::events::notice_log::Logged;
-use holdfast_monitoring::internal::next_turn;
 use holdfast_monitoring::onsets::Onsets;
 use holdfast_proto::control::{ClusterStatus, NodeStatus, PeerView, Role};
-use holdfast_replicator::internal::kept_state_unix_s;
 use holdfast_replicator::register;
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use holdfast_storage::disk::io_uring_refusal;
@@ -109,7 +107,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
     let mut status = NodeStatus {
         awaits_ports,
         log_lasts_s,
-        kept_state_unix_s: kept_state_unix_s(&sources.local.handle, &view),
+        kept_state_unix_s: sources.local.handle.kept_state_unix_s(&view),
         term: view.term,
         sequenced: view.sequenced,
         durable: view.durable,
@@ -218,10 +216,10 @@ pub(crate) async fn log_notices(sources: Arc<Sources>) {
 /// Returns the status of all three nodes as this node knows it. This may block on the disk.
 pub(crate) fn cluster(sources: &Sources) -> ClusterStatus {
     let mut status = gather(sources);
-    report::correct_readiness(&mut status);
+    holdfast_status::correct_readiness(&mut status);
     let now = unix_ms();
-    let start = |problem: &report::Problem| (problem.key(), if problem.since > 0 { problem.since } else { now });
-    let problems = report::assess(&status).problems;
+    let start = |problem: &holdfast_status::Problem| (problem.key(), if problem.since > 0 { problem.since } else { now });
+    let problems = holdfast_status::assess(&status).problems;
     let onsets = sources
         .memory
         .problems

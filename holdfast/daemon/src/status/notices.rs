@@ -8,17 +8,17 @@ mod recorders;
 mod replica;
 mod snapshots;
 
+use holdfast_logging::escape;
+use holdfast_status::{Kind, words};
+use holdfast_status::absence::DISTANT_FROM;
 use holdfast_config::version;
 use holdfast_proto::control::{AgentReport, Notice};
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::runtime::clock::unix_ms;
 
-use crate::report::Kind;
-use crate::report::internal::DISTANT_FROM;
 use crate::status::Sources;
 use crate::sync::lock;
-use crate::{escape, words};
 
 pub(crate) use readiness::{cannot_take_over, findings};
 

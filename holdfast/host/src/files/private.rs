@@ -5,11 +5,12 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use holdfast_config::monitoring::WEB_TOKEN;
 use holdfast_beneath::RootedPath;
 use holdfast_config::edit::safe_mode;
 use holdfast_config::text;
 
-use super::{WEB_TOKEN, entries, named_by_backup};
+use super::{entries, named_by_backup};
 use crate::SETTINGS_FILE;
 use crate::profiles::RECORD_FILE;
 

@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use holdfast_status::words;
+use holdfast_logging::escape;
 use anyhow::Result;
 use holdfast_config::Config;
 use holdfast_proto::software::{Entry, Tree};
@@ -17,7 +19,7 @@ use super::files::{CRON_D, Source, decode, encode, is_executable, is_periodic, n
 use super::text::{self, assignment};
 use super::usage::Usage;
 use super::{Fate, Server};
-use crate::{compared, escape, words};
+use crate::compared;
 
 const PREFIX: &str = "holdfast-";
 

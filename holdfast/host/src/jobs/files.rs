@@ -11,13 +11,14 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
 use holdfast_config::atomic_file;
 use holdfast_system::{links, mounts, transient};
 
 use super::text::values;
 use crate::files::entries;
-use crate::{escape, run};
+use crate::run;
 
 pub(super) const CRONTAB: &str = "etc/crontab";
 pub(super) const CRON_D: &str = "etc/cron.d";

@@ -13,6 +13,7 @@ mod usage;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_config::Config;
@@ -25,7 +26,7 @@ use self::files::{Disk, File, Source};
 use self::text::Obstacle;
 use self::usage::Usage;
 use crate::local_directories::{binds, links};
-use crate::{escape, services};
+use crate::services;
 
 /// FusionPBX's installer writes its password for the database into these nightly jobs.
 pub(crate) const FUSIONPBX_JOBS: [&str; 2] = [

@@ -21,16 +21,17 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use holdfast_logging::escape;
+use holdfast_proto::local_files::change::Replicated;
+use holdfast_proto::local_files::{Change, Changes};
 use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, atomic_file};
-use holdfast_proto::internal::local_files::change::Replicated;
-use holdfast_proto::internal::local_files::{Change, Changes};
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
 pub use self::replicated::{ReplicatedDigests, read_replicated};
 pub use self::walk::is_watched;
-use crate::{access, escape};
+use crate::access;
 
 /// This directory, next to the configuration, has the baselines.
 const BASELINES: &str = "baselines";

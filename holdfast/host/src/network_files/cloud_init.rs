@@ -4,13 +4,14 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
 use holdfast_beneath::RootedPath;
 use holdfast_config::Vip;
 
 use super::{edit, text_of};
 use crate::files::entries;
-use crate::{escape, services};
+use crate::services;
 
 const SETTINGS: &str = "etc/cloud/cloud.cfg.d/90-holdfast.cfg";
 const OPTION: &str = "apply_network_config_for_secondary_ips";

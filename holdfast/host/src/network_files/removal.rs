@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
 use holdfast_config::{Config, Vip, VipAddress, same_network, text};
 
@@ -11,7 +12,7 @@ use super::edit::{self, Format};
 use super::reload::Manager;
 use super::{assigning, cloud_init, is_leased, shown};
 use crate::preflight::network::interfaces;
-use crate::{compared, escape, is_in_servers_network, run, services};
+use crate::{compared, is_in_servers_network, run, services};
 
 struct Edit {
     file: PathBuf,

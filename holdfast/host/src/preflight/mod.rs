@@ -73,6 +73,4 @@ impl Daemon {
     }
 }
 
-pub use holdfast_config::preflight::docker_socket;
-pub use holdfast_config::preflight::files::{existing_ancestor, find_program};
 pub use paths::store_file_system;

@@ -12,8 +12,6 @@ use rustix::net::{AddressFamily, SocketType, sockopt};
 use tokio::net::TcpSocket;
 
 use super::{Daemon, Machine};
-#[doc(hidden)]
-pub use crate::compat::vip_interface;
 
 /// The timeout for a connection. It allows for one lost SYN packet.
 const CONNECT_WITHIN: Duration = Duration::from_millis(2500);
@@ -127,7 +125,6 @@ pub async fn connect(from: IpAddr, to: SocketAddr) -> io::Result<()> {
 }
 
 /// Returns the shortest time in which one of a few connections is accepted or refused.
-#[doc(hidden)]
 pub async fn round_trip(from: IpAddr, to: SocketAddr) -> Option<Duration> {
     let mut shortest = Duration::MAX;
     for _ in 0..5 {
@@ -170,7 +167,6 @@ fn additional_interface(address: &VipAddress, interfaces: &[Link]) -> Result<(),
 }
 
 /// Returns the name of the interface on which vip-agent would add the VIP.
-#[doc(hidden)]
 pub fn find_vip_interface(vip: &Vip) -> Result<String, String> {
     let links = interfaces::list().map_err(|error| format!("cannot list the network interfaces: {error}"))?;
     Ok(choose(vip, &links)?.name.clone())

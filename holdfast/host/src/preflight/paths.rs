@@ -4,6 +4,8 @@ use std::fs;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
+use holdfast_config::binds::resolve_parent;
+use holdfast_status::words;
 use holdfast_config::Config;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::open::UNFORMATTED_ENTRIES;
@@ -11,8 +13,7 @@ use holdfast_storage::store::identity::Identity;
 use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
 
 use super::Machine;
-use crate::words;
-use holdfast_config::preflight::files::{can_be_directory, existing_ancestor, kind, resolve_parent};
+use holdfast_config::preflight::files::{can_be_directory, existing_ancestor, kind};
 
 const EXT4: i64 = 0xef53;
 

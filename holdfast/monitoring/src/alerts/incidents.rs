@@ -8,8 +8,8 @@
 
 use std::cmp::Reverse;
 
+use holdfast_catalog::Topic;
 use holdfast_status::Kind;
-use holdfast_status::catalog::Topic;
 use serde_json::Value;
 
 use crate::events::problems::TRANSIENT_MS;

@@ -57,7 +57,6 @@ pub(crate) const ORDER_KEY: &str = "order_ms";
 
 impl Event {
     /// Returns the number by which the history is sorted. It is the event's time, unless a clock was set back.
-    #[doc(hidden)]
     pub fn order_ms(&self) -> u64 {
         self.details
             .get(ORDER_KEY)

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
+use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, CopyProgress, NodeStatus, Role};
 
 use super::{Draft, kind};
-use holdfast_status::internal::UnitState;
 use holdfast_status::words;
 use holdfast_status::{Kind, Severity};
 

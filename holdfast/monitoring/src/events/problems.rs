@@ -6,13 +6,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use holdfast_status::catalog::Topic;
+use holdfast_catalog::{Topic, Mark};
 use holdfast_status::intended::is_intended;
 use holdfast_status::{Kind, Severity};
 use serde_json::Value;
 
 use super::{Draft, Event, kind};
-use holdfast_status::internal::Mark;
 use holdfast_status::words;
 use holdfast_status::{Problem, problem_json};
 

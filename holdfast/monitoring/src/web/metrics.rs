@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use holdfast_proto::UnitState;
 use holdfast_fuse_mount::traffic::{self, BOUNDS_US, Latencies};
 use holdfast_proto::control::NodeStatus;
 use prometheus_client::collector::Collector;
@@ -14,7 +15,6 @@ use prometheus_client::registry::Registry;
 
 use crate::monitor::{Monitor, Snapshot};
 use crate::targets::{self, Target};
-use holdfast_status::internal::UnitState;
 use holdfast_status::view::{Cluster, Node, phases};
 use holdfast_status::{Health, Kind};
 

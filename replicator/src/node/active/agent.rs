@@ -59,7 +59,6 @@ pub struct AgentFacts {
     pub calls: Option<u64>,
     /// Set once a node that started without a VIP and units has taken them from its file. It replaces
     /// `Config::vip_wait_ms`, and the node then needs its agent and has a VIP.
-    #[doc(hidden)]
     pub adopted_vip_wait_ms: Option<u64>,
 }
 

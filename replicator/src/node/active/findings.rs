@@ -13,7 +13,7 @@ use holdfast_storage::meta::Meta;
 
 /// The largest backlog of unapplied entries on a ready node: twice what an active node allows. A slow disk may fall
 /// behind by the whole log, all of which must be applied before the node can serve.
-pub const UNAPPLIED_MAX: u64 = 128 << 20;
+const UNAPPLIED_MAX: u64 = 128 << 20;
 /// How long the peers' answers may be too late to keep the lease, or to keep it long enough to hold the VIP. A
 /// congested link or a paused machine has recovered by then.
 const LATE_MAX_MS: u64 = 10_000;

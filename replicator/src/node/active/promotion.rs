@@ -13,10 +13,10 @@ use crate::raft::core::Core;
 use crate::raft::memory_log::OldEntries;
 use crate::raft::released;
 use crate::write::epoch::RoleEpoch;
+use holdfast_storage::resync::history_of_root;
 use holdfast_placement::{self as placement, Claim, Reason};
 use holdfast_storage::apply::Committed;
 use holdfast_storage::disk::Disk;
-use holdfast_storage::internal::history_of_new_root;
 use holdfast_storage::log::admission;
 use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::meta::Meta;
@@ -170,7 +170,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         });
         self.has_root = root.is_some();
         if let Some(root) = root.and_then(|value| Inode::decode(&value).ok()) {
-            self.shared.lineage.note_committed_root(history_of_new_root(&root));
+            self.shared.lineage.note_committed_root(history_of_root(&root, 0));
         }
     }
 

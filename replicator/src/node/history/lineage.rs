@@ -14,8 +14,8 @@ use super::relations::{PeerRecord, Relations};
 use super::service::{Moment, Period, Service, ServiceRecorder};
 use super::span;
 use super::stranded::Unshared;
+use holdfast_proto::relation::Summary;
 use holdfast_proto::history::{EntryHash, Stage, Standing};
-use holdfast_proto::internal::relation::Summary;
 use holdfast_storage::store::ancestry::Ancestry;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -103,10 +103,8 @@ pub struct Introduction {
     /// The sender's stage and service. An older release sends none, which gives the default.
     pub standing: Standing,
     /// The sender's description of its store. An older release sends none.
-    #[doc(hidden)]
     pub summary: Option<Summary>,
     /// The sender's side has replaced or removed the receiver's machine. Only a refusal says this.
-    #[doc(hidden)]
     pub has_replaced_receiver: bool,
 }
 
@@ -217,7 +215,6 @@ impl Lineage {
     }
 
     /// Makes this node's quorum stand down if the caller's has the better record. Call this before `answer`.
-    #[doc(hidden)]
     pub fn judge_caller(&self, name: &str, theirs: &Introduction) {
         let has_returned = !self.succeeds().is_empty();
         let mut state = self.state();
@@ -235,7 +232,6 @@ impl Lineage {
     }
 
     /// Returns the answer to a handshake. It may tell the caller to stand down, even if that is no longer a member.
-    #[doc(hidden)]
     pub fn answer(&self, theirs: &Introduction) -> Introduction {
         let (mut own, may_replace) = (self.introduction(), !self.succeeds().is_empty());
         let mut state = self.state();
@@ -291,7 +287,6 @@ impl Lineage {
     }
 
     /// Returns a peer that refuses this machine because it was replaced or removed.
-    #[doc(hidden)]
     pub fn replaced_according_to(&self, now_ms: u64) -> Option<String> {
         let (peer, heard_ms) = self.state().replaced.clone()?;
         (now_ms <= heard_ms + HEARD_MS).then_some(peer)
@@ -314,7 +309,6 @@ impl Lineage {
     }
 
     /// Returns a peer that has another history, and whose side serves.
-    #[doc(hidden)]
     pub fn serving_rival(&self) -> Option<String> {
         let serves =
             |refusal: &&Refusal| refusal.theirs.standing.quorum_serves || refusal.theirs.standing.served_ms > 0;
@@ -326,7 +320,6 @@ impl Lineage {
     }
 
     /// Returns true if both this node and one with this history have a file system, and not the same one.
-    #[doc(hidden)]
     pub fn is_other(&self, history: u64) -> bool {
         let own = self.history();
         own != 0 && history != 0 && history != own
@@ -401,7 +394,6 @@ impl Lineage {
         self.state().relations.prove_fork(peer, proof);
     }
 
-    #[doc(hidden)]
     pub fn relation(&self, peer: u64) -> Relation {
         self.record(peer).relation
     }

@@ -6,7 +6,7 @@
 //! When nodes with different histories of the file system meet, `contest` compares their records to decide which side
 //! continues.
 
-use holdfast_proto::internal::relation as proto;
+use holdfast_proto::relation as proto;
 use serde::{Deserialize, Serialize};
 
 /// An interruption up to this long, such as a failover, counts as service if this node has run throughout.

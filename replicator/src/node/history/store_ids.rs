@@ -55,8 +55,6 @@ pub fn print(store: &str) -> u64 {
 
 /// Replaces the known store id if the leader knows the peer with a different store.
 const DISPUTED: &str = "?";
-/// Replaces the shown store id in order to ignore a peer. No store has this id.
-const NONE: &str = "-";
 /// Marks a fingerprint that stands in for a store id. A leader reported it, but this node has not seen the store.
 const FROM_LEADER: char = '#';
 
@@ -234,12 +232,6 @@ impl StoreIds {
         !self.is_strange(peer) && self.is_saved(peer)
     }
 
-    /// Forgets which store the peer has shown, and ignores it until its next handshake.
-    pub(crate) fn distrust_shown(&mut self, peer: u64) {
-        let (store, joined) = (NONE.to_owned(), 0);
-        self.shown.insert(peer, Known { store, joined });
-    }
-
     /// Makes the store that a peer has shown the known one, if it has this fingerprint. An older release reports 0.
     /// Returns true if that is a change.
     ///
@@ -415,10 +407,6 @@ mod tests {
         assert!(!ids.accepts(2, "aa", 0), "the old one is the strange one now");
         assert!(ids.accepts(2, "dd", 9) && !ids.accepts(2, "bb", 0));
         assert_eq!(ids.vouched(3, other.vouches(1)), None, "a copy is later");
-        ids.accepts(2, "bb", 0);
-        ids.set_apart(2);
-        assert_eq!(ids.vouched(3, other.vouches(1)), None, "another file system stays one");
-        assert!(ids.is_strange(2));
     }
 
     #[test]

@@ -221,7 +221,6 @@ pub struct Failover {
     /// The facts on which the previous leader decided for this node, or else those on which this node did.
     pub facts: Option<Arc<Facts>>,
     /// The node got its first VIP and units later, so their start is no step of this promotion.
-    #[doc(hidden)]
     pub precedes_pbx: bool,
 }
 

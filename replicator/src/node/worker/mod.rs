@@ -20,9 +20,8 @@ pub use repair::RepairWork;
 
 use crate::raft::core::Persisted;
 use crate::raft::memory_log::{Unread, Wanted};
-use holdfast_storage::error::StoreError;
+use holdfast_storage::error::{StoreError, LogError};
 use holdfast_storage::integrity::check::Part;
-use holdfast_storage::log::LogError;
 use raft::eraftpb::Entry;
 
 /// A driver polls the checkpoint worker, and an apply worker that waits for free space, at this interval.

@@ -6,7 +6,6 @@ use crate::raft::memory_log::OldEntries;
 use holdfast_proto::stream::{Handover, NodeState};
 use holdfast_storage::types::LogIndex;
 use raft::{INVALID_ID, StateRole};
-use std::collections::BTreeMap;
 
 /// A peer that lacks more bytes than this is not up to date. It exceeds what is in flight to a healthy peer under load.
 const BEHIND_MAX: u64 = 16 << 20;
@@ -109,9 +108,6 @@ impl<O: OldEntries> Core<O> {
     /// Returns true if the peer has nearly all entries, so that a transfer to it is quick.
     pub fn is_up_to_date(&self, id: u64) -> bool {
         self.behind(id) <= BEHIND_MAX
-    }
-    pub(crate) fn all_peers(&self) -> &BTreeMap<u64, Peer> {
-        &self.peers
     }
     pub fn peer(&self, id: u64) -> Option<&Peer> {
         self.peers.get(&id)

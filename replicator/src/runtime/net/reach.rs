@@ -15,7 +15,6 @@ pub struct Reach {
     /// made.
     pub places: BTreeMap<u64, SocketAddr>,
     pub tls: Tls,
-    #[doc(hidden)]
     pub rate_limit: Option<RateLimit>,
 }
 

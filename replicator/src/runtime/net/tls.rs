@@ -17,7 +17,6 @@ pub struct Tls {
     pub client: Arc<ClientConfig>,
     /// The keys of replaced machines. `client` refuses them. `server` does not, so the code that accepts a connection
     /// must check them.
-    #[doc(hidden)]
     pub retired: RetiredKeys,
 }
 
@@ -27,7 +26,6 @@ impl Tls {
         Self::load_with_retired(ca, cert, key, RetiredKeys::default())
     }
 
-    #[doc(hidden)]
     pub fn load_with_retired(ca: &Path, cert: &Path, key: &Path, retired: RetiredKeys) -> Result<Self, ReplicaError> {
         let failed =
             |what: &Path, error: &dyn std::fmt::Display| ReplicaError::Tls(format!("{}: {error}", what.display()));

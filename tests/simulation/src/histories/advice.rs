@@ -6,10 +6,9 @@ use super::export::{Writes, found_in, writes_of};
 use super::ledger::WRITES_STAY;
 use super::play::{Driver, NODES, others};
 use crate::clock::SECOND;
-use holdfast_replicator::NodeId;
-use holdfast_replicator::internal::Conflict;
+use holdfast_replicator::{NodeId, Conflict};
 use holdfast_replicator::resync::ResyncError;
-use holdfast_status::orders::{STOP, in_force};
+use holdfast_status::Key;
 
 const ADVICE_WORKS: &str = "doing what status advises ends in a healthy cluster";
 /// The operator gives up after this many remedies.
@@ -79,8 +78,8 @@ impl Driver<'_> {
 
     fn start_pbx(&mut self) {
         let active = self.world.active();
-        if let Some(id) = active.filter(|id| in_force(&self.world.register(*id).copy, STOP).is_some()) {
-            self.world.give(id, STOP.into(), false);
+        if let Some(id) = active.filter(|id| Key::Stop.in_force(&self.world.register(*id).copy).is_some()) {
+            self.world.give(id, Key::Stop.to_string(), false);
         }
     }
 

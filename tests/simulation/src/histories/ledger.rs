@@ -7,7 +7,7 @@ use crate::machine::Machine;
 use crate::world::World;
 use holdfast_proto::control::Order;
 use holdfast_proto::history::Stage;
-use holdfast_status::orders::{STOP, in_force};
+use holdfast_status::Key;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const WRITES_STAY: &str = "acknowledged writes stay";
@@ -87,7 +87,7 @@ impl Ledger {
 
     /// Checks the stop that a node has taken on since it had the writes `before`.
     pub(super) fn check_stop(&self, world: &mut World, id: u64, before: &Writes) {
-        let stop = in_force(&world.register(id).copy, STOP).cloned();
+        let stop = Key::Stop.in_force(&world.register(id).copy).cloned();
         let Some((stop, theirs)) = self.stops.iter().find(|(known, _)| Some(known) == stop.as_ref()) else {
             return;
         };

@@ -17,7 +17,7 @@ use holdfast_proto::control::{Members, Orders};
 use holdfast_replicator::node::Command;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::write::request::{Request, Wait};
-use holdfast_status::orders::{STOP, in_force};
+use holdfast_status::Key;
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open::{self, recover};
 use holdfast_storage::resync;
@@ -136,7 +136,7 @@ impl Driver<'_> {
         self.act(step.verb, step.node);
         // A release without an ancestry cannot tell that a peer is on another side, and passes its orders on.
         let can_tell = self.world.machines.iter().all(|machine| !machine.lacks_ancestry);
-        let has_no_stop = |id: &u64| can_tell && in_force(&self.world.register(*id).copy, STOP).is_none();
+        let has_no_stop = |id: &u64| can_tell && Key::Stop.in_force(&self.world.register(*id).copy).is_none();
         let watched = NODES.into_iter().filter(has_no_stop);
         let watched = Vec::from_iter(watched.map(|id| (id, self.ledger.writes(self.world, id))));
         if step.verb == Verb::Stop {
@@ -395,10 +395,10 @@ impl Driver<'_> {
             return;
         }
         let writes: Writes = self.ledger.writes(self.world, id);
-        let before = in_force(&self.world.register(id).copy, STOP).cloned();
-        self.world.give(id, STOP.into(), true);
+        let before = Key::Stop.in_force(&self.world.register(id).copy).cloned();
+        self.world.give(id, Key::Stop.to_string(), true);
         self.run_for(SECOND);
-        let given = in_force(&self.world.register(id).copy, STOP).cloned();
+        let given = Key::Stop.in_force(&self.world.register(id).copy).cloned();
         let given = given.filter(|order| Some(order) != before.as_ref() && order.node == format!("n{id}"));
         self.ledger.stops.extend(given.map(|order| (order, writes)));
     }

@@ -2,7 +2,6 @@
 //! two separated.
 
 use crate::world::World;
-use holdfast_status::orders;
 
 pub const PROMISE: &str = "orders keep to their history";
 const PREFIX: &str = "given/";
@@ -14,7 +13,8 @@ impl World {
     }
 
     pub(crate) fn check_orders(&self, id: u64) -> Result<(), String> {
-        for (key, _) in orders::below(&self.register(id).copy, PREFIX) {
+        let orders = &self.register(id).copy.by_key;
+        for key in orders.keys().filter_map(|key| key.strip_prefix(PREFIX)) {
             let (family, at_us) = key.split_once('/').expect("`order_key` made it");
             if !self.inherits(id, family.parse().expect("a number"), at_us.parse().expect("a number")) {
                 return Err(format!("n{id} has the order {key} of another history"));

@@ -10,7 +10,7 @@ use crate::run::world_without_faults;
 use crate::world::World;
 use holdfast_replicator::node::Command;
 use holdfast_replicator::register;
-use holdfast_status::orders::{MAINTENANCE, in_force};
+use holdfast_status::Key;
 use holdfast_storage::types::LogIndex;
 
 /// The time within which one of two sides must stop.
@@ -39,7 +39,7 @@ impl World {
     }
 
     fn is_in_maintenance(&self, id: u64) -> bool {
-        in_force(&self.register(id).copy, MAINTENANCE).is_some()
+        Key::Maintenance.in_force(&self.register(id).copy).is_some()
     }
 
     /// Takes snapshots of two idle nodes at one moment. Returns the last entry that they have.
@@ -169,7 +169,7 @@ impl World {
 pub fn a_restored_survivor_is_obsolete(world: &mut World) {
     world.has_register = true;
     let (survivor, lost) = world.serve_alone();
-    give_and_wait(world, survivor, MAINTENANCE, true);
+    give_and_wait(world, survivor, &Key::Maintenance.to_string(), true);
     world.revert(survivor, Step::Snapshot);
     lost.into_iter().for_each(|id| world.replace_disk(id));
     world.restore_everything();
@@ -180,7 +180,7 @@ pub fn a_restored_survivor_is_obsolete(world: &mut World) {
         lost.iter().all(|id| world.is_in_maintenance(*id)),
         "the orders are inherited"
     );
-    give_and_wait(world, survivor, MAINTENANCE, false);
+    give_and_wait(world, survivor, &Key::Maintenance.to_string(), false);
 
     world.cut_power(survivor);
     let successor = world.expect_successor(survivor);
@@ -189,7 +189,7 @@ pub fn a_restored_survivor_is_obsolete(world: &mut World) {
         world.cut_off(survivor);
         world.boot(survivor);
         world.expect_within(FAILOVER_US, "the copy serves", |world| world.serves(survivor));
-        (0..3).for_each(|_| give_and_wait(world, survivor, MAINTENANCE, true));
+        (0..3).for_each(|_| give_and_wait(world, survivor, &Key::Maintenance.to_string(), true));
         // Only the control port works at first.
         world.are_streams_blocked = true;
         world.net.heal();
@@ -360,7 +360,7 @@ pub fn an_unbroken_quorum_outranks_a_recovery(world: &mut World) {
     world.expect_within(FAILOVER_US, "both sides serve", |world| {
         world.serves(mistaken) && world.serves(winner)
     });
-    give_and_wait(world, mistaken, MAINTENANCE, true);
+    give_and_wait(world, mistaken, &Key::Maintenance.to_string(), true);
     world.expect_winner(winner, &[mistaken]);
     assert!(!world.is_in_maintenance(winner));
 }

@@ -1,7 +1,7 @@
 //! Scenarios in which findings and the operator's orders decide where the PBX runs.
 
 use holdfast_placement::{Finding, Findings, Reason, place};
-use holdfast_status::orders::{self, CLEAR, MAINTENANCE, RESTART, STOP};
+use holdfast_status::Key;
 
 use super::register::give_and_wait;
 use super::script::{FAILOVER_US, FOR_GOOD};
@@ -61,9 +61,9 @@ pub fn a_pin_holds_until_the_agent_is_lost(world: &mut World) {
     world.find(one, Finding::OtherSoftware);
     world.find(other, Finding::OtherSoftware);
     world.run_for(SECOND);
-    give_and_wait(world, one, &orders::drain(&format!("n{active}")), true);
-    let pin = world.random.one_of(&[STOP, MAINTENANCE]);
-    give_and_wait(world, other, pin, true);
+    give_and_wait(world, one, &Key::Drain(&format!("n{active}")).to_string(), true);
+    let pin = world.random.one_of(&[Key::Stop, Key::Maintenance]);
+    give_and_wait(world, other, &pin.to_string(), true);
     world.set_findings(one, Findings::NONE);
     world.find(active, Finding::VipFailed);
     world.expect_no_move(12 * SECOND);
@@ -94,7 +94,7 @@ pub fn a_new_agent_knows_the_failures_and_the_due_orders(world: &mut World) {
     world.run_for(2 * SECOND);
     assert!(has_failed(world));
 
-    give_and_wait(world, failed, RESTART, true);
+    give_and_wait(world, failed, &Key::Restart.to_string(), true);
     let runs = |world: &World| world.machines[active as usize - 1].unit_runs;
     assert!(runs(world));
     world.start_agent(active);
@@ -107,7 +107,7 @@ pub fn a_new_agent_knows_the_failures_and_the_due_orders(world: &mut World) {
         !world.run_until(world.now_us + 3 * SECOND, |world| !runs(world)),
         "it has restarted twice"
     );
-    give_and_wait(world, active, CLEAR, true);
+    give_and_wait(world, active, &Key::Clear.to_string(), true);
     world.expect_within(2 * SECOND, "the failure is forgotten", |world| !has_failed(world));
 }
 

@@ -1,7 +1,7 @@
 //! Compares the answers of `holdfast why --if` with what then happens.
 
 use holdfast_placement::{Finding, Findings};
-use holdfast_status::orders::{self, CLEAR};
+use holdfast_status::Key;
 use holdfast_status::why::Explanation;
 use serde_json::{Value, json};
 
@@ -52,7 +52,7 @@ pub fn why_if_predicts_the_outcome_with_any_links_cut(world: &mut World) {
             (Some(active), what) => (active, what),
         };
         let answer = why_if(world, asked, &format!("n{victim}={what}"));
-        let drain = orders::drain(&format!("n{victim}"));
+        let drain = Key::Drain(&format!("n{victim}")).to_string();
         match what {
             "down" => world.cut_power(victim),
             "drained" => drop(world.give(victim, drain.clone(), true)),
@@ -68,7 +68,7 @@ pub fn why_if_predicts_the_outcome_with_any_links_cut(world: &mut World) {
         world.restore_everything();
         let active = world.expect_service(4 * FAILOVER_US);
         give_and_wait(world, active, &drain, false);
-        give_and_wait(world, active, CLEAR, true);
+        give_and_wait(world, active, &Key::Clear.to_string(), true);
     }
 }
 

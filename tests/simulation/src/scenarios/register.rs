@@ -8,7 +8,8 @@ use std::rc::Rc;
 use holdfast_replicator::register::configuration::{self, Decision};
 use holdfast_replicator::register::turns::{Rivals, Turn};
 use holdfast_replicator::register::{self, Environment as _};
-use holdfast_status::orders::{STOP, stop_on};
+use holdfast_status::orders::stop_on;
+use holdfast_status::Key;
 
 use super::script::{FAILOVER_US, NODES};
 use crate::clock::SECOND;
@@ -49,7 +50,7 @@ pub fn a_node_that_missed_a_stop_starts_no_pbx(world: &mut World) {
     for _ in 0..3 {
         let (missed, other) = world.others(active);
         block_ports(world, &[missed]);
-        give_and_wait(world, other, STOP, true);
+        give_and_wait(world, other, &Key::Stop.to_string(), true);
         world.expect_within(FAILOVER_US, "the PBX stops", |world| !runs_pbx(world));
         world.cut_power(active);
         world.expect_successor(active);
@@ -63,7 +64,7 @@ pub fn a_node_that_missed_a_stop_starts_no_pbx(world: &mut World) {
 
         block_ports(world, &[]);
         world.restore_everything();
-        give_and_wait(world, missed, STOP, false);
+        give_and_wait(world, missed, &Key::Stop.to_string(), false);
         world.expect_within(FAILOVER_US, "the PBX starts", runs_pbx);
         world.clients.quiet = false;
         active = begin(world);
@@ -76,7 +77,7 @@ pub fn a_node_that_missed_a_stop_starts_no_pbx(world: &mut World) {
 fn promote_a_node_that_cannot_read_the_stop(world: &mut World, active: u64) {
     let (missed, other) = world.others(active);
     block_ports(world, &[missed]);
-    give_and_wait(world, other, STOP, true);
+    give_and_wait(world, other, &Key::Stop.to_string(), true);
     world.expect_within(FAILOVER_US, "the PBX stops", |world| !runs_pbx(world));
     world.clients.quiet = false;
     world.fail_towards(active, missed);
@@ -93,7 +94,7 @@ fn promote_a_node_that_cannot_read_the_stop(world: &mut World, active: u64) {
 
     block_ports(world, &[]);
     world.restore_everything();
-    give_and_wait(world, missed, STOP, false);
+    give_and_wait(world, missed, &Key::Stop.to_string(), false);
     world.expect_within(FAILOVER_US, "the PBX starts", runs_pbx);
 }
 
@@ -104,7 +105,7 @@ pub fn an_acknowledged_order_outranks_every_failed_one(world: &mut World) {
         if world.random.chance(300) {
             world.on_register(first, async |node| register::stop_without_quorum(&node));
         } else {
-            world.give(first, STOP.to_owned(), true);
+            world.give(first, Key::Stop.to_string(), true);
             let until_us = world.now_us + world.random.between(1000, 2 * COMMAND_US);
             world.run_until(until_us, |world| {
                 world.machines[first as usize - 1].register.stop_in_force() > 0
@@ -113,7 +114,7 @@ pub fn an_acknowledged_order_outranks_every_failed_one(world: &mut World) {
         block_ports(world, &[first]);
         world.run_for(COMMAND_US);
         let (second, _) = world.others(first);
-        give_and_wait(world, second, STOP, false);
+        give_and_wait(world, second, &Key::Stop.to_string(), false);
         block_ports(world, &[]);
         world.run_for(SPREADS_US);
         assert!(

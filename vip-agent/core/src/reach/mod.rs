@@ -234,7 +234,7 @@ impl Reach {
     }
 
     /// Returns what this standby cannot reach, or could not when it was active.
-    pub(super) fn faults_as_standby(&self) -> impl Iterator<Item = holdfast_status::internal::Fault> {
+    pub(super) fn faults_as_standby(&self) -> impl Iterator<Item = holdfast_catalog::Fault> {
         self.verdict.with_findings()
     }
 

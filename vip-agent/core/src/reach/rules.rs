@@ -22,11 +22,11 @@
 
 use std::time::Duration;
 
+use holdfast_catalog::Fault;
 use holdfast_placement::Finding;
 use holdfast_proto::control::ReachReport;
 use holdfast_proto::control::reach_check::State;
 use holdfast_status::Kind;
-use holdfast_status::internal::Fault;
 
 use super::check::{Check, Subject};
 use super::{Position, Reach, Routes, UnitProbe, find, state};

@@ -21,8 +21,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::address::frames::{self, IPV4, IPV6};
-use crate::clock::{self, BootMs};
+use crate::clock;
 use crate::error::{Error, Result};
+use vip_agent_core::BootMs;
 use bpf::{Hook, Map, Program};
 use program::{DROP, Direction, assemble};
 

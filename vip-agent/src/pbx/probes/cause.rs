@@ -1,6 +1,6 @@
 //! Distinguishes a probe that the PBX has failed from one that this machine could not carry out.
 
-use vip_agent_core::internal::ProbeCause;
+use vip_agent_core::ProbeCause;
 
 use crate::error::Error;
 

@@ -10,11 +10,11 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use holdfast_catalog::Fault;
 use holdfast_beneath::RootedPath;
 use holdfast_config::binds::{Mounts, detach, detach_dead, resolve_parent, write_list};
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Unit, UnitControl, link_target};
-use holdfast_status::internal::Fault;
 use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_bind, mount_change, unmount};
 use tracing::{info, warn};
 
@@ -274,7 +274,7 @@ impl Binds {
             Some(Conditions {
                 service: service.clone(),
                 paths: marker.into_iter().chain(points).collect(),
-                start_limit: vip_agent_core::internal::longest_start(unit.start_timeout),
+                start_limit: vip_agent_core::longest_start(unit.start_timeout),
                 settings: unit.drop_in.clone(),
                 restores_calls: unit.restores_calls,
             })

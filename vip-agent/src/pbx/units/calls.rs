@@ -1,7 +1,7 @@
 //! Counts the calls in progress by running the units' `calls_command` in the background.
 
 use super::Runner;
-use crate::clock::BootMs;
+use vip_agent_core::BootMs;
 use futures::FutureExt as _;
 use holdfast_proto::control::Calls;
 use std::sync::Arc;

@@ -8,14 +8,13 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use holdfast_status::internal::Record;
+use holdfast_status::Record;
+use vip_agent_core::{Mandate, Facts, Role, UnixMs};
 use tokio::sync::watch;
-use vip_agent_core::internal::Mandate;
-use vip_agent_core::{Facts, Role};
 
 use super::lock;
 use super::records::Records;
-use crate::clock::{self, UnixMs};
+use crate::clock;
 
 #[derive(Default)]
 pub(crate) struct ClusterView {

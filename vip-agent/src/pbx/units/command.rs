@@ -12,17 +12,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use vip_agent_core::{Observation, Reported, Seen, Verb};
+use holdfast_catalog::Fault;
 use async_trait::async_trait;
 use holdfast_config::{Unit, UnitControl};
-use holdfast_status::internal::Fault;
 use tracing::info;
-use vip_agent_core::internal::{Observation, Reported};
 
 use super::asterisk::Scope;
 use super::kind::{self, Shared, UnitKind};
 use super::sandbox::Sandbox;
 use super::setting::Setting;
-use crate::core::{Seen, Verb};
 use crate::error::{Error, Result, program_of};
 use crate::pbx::probes::run;
 

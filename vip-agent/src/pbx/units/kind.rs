@@ -6,11 +6,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use vip_agent_core::{Ends, Observation, Event, Intervention, Seen, Verb};
+use holdfast_catalog::Fault;
+use holdfast_status::sameness::OpenFiles;
 use async_trait::async_trait;
 use holdfast_config::{Unit, UnitControl};
-use holdfast_status::internal::{Fault, OpenFiles};
 use rustix::process::{Resource, getrlimit};
-use vip_agent_core::internal::{Ends, Observation};
 
 use super::asterisk::Scope;
 use super::command::Command;
@@ -22,7 +23,6 @@ use super::setting::Setting;
 use super::systemd::Service;
 use super::version::Version;
 use super::{Binds, ClusterView, Environment, UnitContext};
-use crate::core::{Event, Intervention, Seen, Verb};
 use crate::error::{Error, Result};
 
 #[async_trait]

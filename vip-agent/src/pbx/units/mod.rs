@@ -34,10 +34,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use crate::clock::BootMs;
+use vip_agent_core::{BootMs, Event, Verb};
+use holdfast_catalog::Fault;
 use holdfast_proto::control::Calls;
 use holdfast_status::Kind;
-use holdfast_status::internal::Fault;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -51,7 +51,6 @@ pub(crate) use set::{UnitBuilder, UnitSet};
 pub use systemd::before_start;
 pub(crate) use systemd::{DropIns, Systemd, certbot};
 
-use crate::core::{Event, Verb};
 use kind::Reporter;
 use sandbox::Sandbox;
 

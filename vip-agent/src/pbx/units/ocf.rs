@@ -5,17 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use vip_agent_core::{Observation, Reported, Seen};
 use async_trait::async_trait;
 use holdfast_config::Unit;
 use tokio::sync::Mutex;
-use vip_agent_core::internal::{Observation, Reported};
 
 use super::asterisk::Scope;
 use super::kind::UnitKind;
 use super::sandbox::Sandbox;
 use super::setting::Setting;
 use super::{Environment, UnitContext};
-use crate::core::Seen;
 use crate::error::{Error, Result};
 use crate::pbx::probes::run;
 

@@ -4,12 +4,12 @@
 //! its processes back into the cgroup. If a pid file from another node names an unrelated process, `pid_files` sets
 //! that file aside.
 
-use holdfast_status::internal::Fault;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use holdfast_catalog::Fault;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 

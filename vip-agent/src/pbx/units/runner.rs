@@ -7,12 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use vip_agent_core::{Calls, Observation, ProbeCause, ProbeFailure, Outcome, Seen, Verb};
+use holdfast_catalog::Fault;
+use holdfast_status::sameness::OpenFiles;
 use holdfast_config::Unit;
-use holdfast_status::internal::{Fault, OpenFiles};
 use holdfast_system::processes::Process;
 use tokio::time::Instant;
 use tracing::{info, warn};
-use vip_agent_core::internal::{Calls, Observation, ProbeCause, ProbeFailure};
 
 use super::asterisk::{self, AsteriskWatch, Scope};
 use super::compose::Compose;
@@ -20,7 +21,6 @@ use super::freezer::Freezer;
 use super::kind::{self, Reporter, Shared, UnitKind};
 use super::version::Phase;
 use super::{Environment, UnitContext, cgroup, lock, pid_files};
-use crate::core::{Outcome, Seen, Verb};
 use crate::error::{Error, Result};
 use crate::pbx::probes;
 use crate::pbx::software::Surveyed;

@@ -18,10 +18,10 @@
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use holdfast_status::{Kind, Record};
+use holdfast_catalog::Fault;
 use holdfast_config::{Unit, UnitControl};
 use holdfast_proto::control::DataVersion;
-use holdfast_status::Kind;
-use holdfast_status::internal::{Fault, Record};
 
 use super::{ClusterView, Environment, lock, misconfigured};
 use crate::error::{Error, Result};
@@ -358,7 +358,7 @@ mod tests {
             version.recorded("db")
         };
         assert_eq!(recorded_after("15 data=15", Running), "");
-        version.cluster.set_mandate(vip_agent_core::internal::Mandate {
+        version.cluster.set_mandate(vip_agent_core::Mandate {
             is_active: true,
             ..Default::default()
         });

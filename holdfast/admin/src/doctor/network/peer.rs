@@ -8,6 +8,8 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use holdfast_status::words;
+use holdfast_monitoring::clock::Stopwatch;
 use holdfast_config::{Config, Node};
 use holdfast_host::preflight::network::{connect, round_trip};
 use holdfast_proto::control::NodeStatusRequest;
@@ -23,8 +25,6 @@ use super::super::mtu::{self, PathMtu};
 use super::super::system::CLOCK;
 use super::listener::Listener;
 use super::{MTU, PORTS};
-use crate::clock::Stopwatch;
-use crate::words;
 
 const TLS: Check = Check("tls");
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);

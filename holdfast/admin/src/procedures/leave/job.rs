@@ -7,14 +7,15 @@
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_status::{Kind, Key, Owner, words};
+use holdfast_monitoring::clock::Stopwatch;
+use holdfast_host::jobs::Left;
 use anyhow::{Result, bail, ensure};
 use holdfast_config::{Config, Vip};
 use holdfast_host::fail2ban::Fail2ban;
-use holdfast_host::leaving::{self, Left};
+use holdfast_host::leaving;
 use holdfast_host::preflight::network::is_local;
 use holdfast_host::{firewall, run, services};
-use holdfast_status::Kind;
-use holdfast_status::internal::{Key, Owner};
 use holdfast_status::view::Cluster;
 use holdfast_system::systemctl;
 use serde::{Deserialize, Serialize};
@@ -23,14 +24,12 @@ use super::copy::LocalCopy;
 use super::pbx;
 use super::read_only::{self, ReadOnly};
 use crate::client::block_on;
-use crate::clock::Stopwatch;
 use crate::migrate::old_pbx::{command, control_limit, run_detached, run_within, shell};
 use crate::migrate::users;
 use crate::nodes::Nodes;
 use crate::outcome::State;
 use crate::procedures::{Context, cluster};
 use crate::runner::{Action, Check};
-use crate::words;
 
 /// The estimate of the downtime assumes this time for stopping the daemon and vip-agent, which cannot be measured in
 /// advance.

@@ -20,11 +20,11 @@ mod read_only;
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_status::{Kind, Key};
+use holdfast_host::jobs::Left;
 use anyhow::{Result, bail, ensure};
-use holdfast_host::leaving::{self, Left};
+use holdfast_host::leaving;
 use holdfast_host::{fail2ban::Jails, survey};
-use holdfast_status::Kind;
-use holdfast_status::internal::Key;
 use holdfast_status::view::Cluster;
 
 pub(super) use self::job::Job;

@@ -7,15 +7,15 @@
 
 use std::path::{Path, PathBuf};
 
+use holdfast_status::Key;
+use holdfast_host::local_directories::{binds, links, list};
+use holdfast_logging::escape;
 use anyhow::{Result, ensure};
 use holdfast_config::{Config, edit, text};
-use holdfast_host::migration::{binds, links, list};
 use holdfast_proto::setup::MigrateRequest;
-use holdfast_status::internal::Key;
 use holdfast_status::view::Cluster;
 
 use super::{GUARDS_WITHIN, Job, NAME};
-use crate::escape;
 use crate::migrate::Data;
 use crate::procedures::session::Session;
 use crate::procedures::{Context, Ended, record};

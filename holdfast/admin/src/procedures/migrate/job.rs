@@ -10,20 +10,22 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use holdfast_logging::escape;
+use holdfast_status::{Owner, words};
+use holdfast_monitoring::clock::Stopwatch;
+use holdfast_host::old_data::aside;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, Unit};
-use holdfast_host::migration::{self, aside};
+use holdfast_host::migration;
 use holdfast_host::preflight::network::is_local;
 use holdfast_host::{network_files, services};
 use holdfast_proto::control::{Account, SharedFile};
 use holdfast_proto::setup::{Equipment, MigrateRequest};
-use holdfast_status::internal::Owner;
 use holdfast_status::view::{Cluster, is_up};
 use serde::{Deserialize, Serialize};
 
 use crate::client::block_on;
-use crate::clock::Stopwatch;
 use crate::import::{self, Import};
 use crate::migrate::old_pbx::OldPbx;
 use crate::migrate::{Data, left_behind};
@@ -31,7 +33,7 @@ use crate::nodes::Nodes;
 use crate::outcome::{POLL, State};
 use crate::procedures::{Context, cluster};
 use crate::runner::{Action, Check};
-use crate::{escape, install, unit_check, words};
+use crate::{install, unit_check};
 
 /// The estimate of the downtime assumes these times, because the restarts cannot be measured in advance.
 const AGENT_RESTART: Duration = Duration::from_secs(2);
@@ -571,8 +573,8 @@ impl Job {
     /// Returns true if this node's file has the units and, after a conversion, binds for all directories and no links.
     fn is_configured(&self, cx: &Context<'_>) -> bool {
         holdfast_config::load_without_keys(&cx.config_file).is_ok_and(|Config { units, .. }| {
-            let is_bound = |directory| migration::binds(&units).contains(directory);
-            let is_converted = migration::links(&units).is_empty() && self.data.directories().iter().all(is_bound);
+            let is_bound = |directory| holdfast_host::local_directories::binds(&units).contains(directory);
+            let is_converted = holdfast_host::local_directories::links(&units).is_empty() && self.data.directories().iter().all(is_bound);
             !units.is_empty() && (is_converted || !self.is_conversion)
         })
     }

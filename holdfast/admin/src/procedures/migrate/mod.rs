@@ -12,14 +12,15 @@ mod steps;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use holdfast_status::words;
+use holdfast_logging::escape;
+use holdfast_host::old_data::aside;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_config::{Config, UnitControl, text};
 use holdfast_host::likeness;
-use holdfast_host::migration::aside;
 use holdfast_host::procedures::OLD_MIGRATION_MARKER;
 use holdfast_proto::setup::MigrateRequest;
 
-#[doc(hidden)]
 pub use self::conversion::add_directories;
 pub use self::conversion::convert_links;
 #[cfg(test)]
@@ -30,7 +31,6 @@ use super::session::Session;
 use super::{Context, Ended, cluster, record};
 use crate::migrate::old_pbx::OldPbx;
 use crate::migrate::{Data, Stage};
-use crate::{escape, words};
 
 pub const NAME: &str = "migrate";
 /// How long to wait for the guards. A standby may be catching up, or a job may have a file open for a moment.
@@ -43,7 +43,6 @@ pub struct Migration<'a> {
     /// Returns this node's future configuration and the profile's files. It may ask the operator.
     pub request: &'a dyn Fn(&Data) -> Result<MigrateRequest>,
     /// Returns the compared files of that request that the migration must not copy to the other servers.
-    #[doc(hidden)]
     pub unconfirmed_files: &'a dyn Fn() -> Vec<PathBuf>,
     /// This node's configuration with the classes that it lacks and with `new_timeout`, if that changes it.
     pub with_classes: Option<String>,

@@ -1,6 +1,7 @@
 //! The part of a migration that concerns the site's own cron jobs, timers and backups. `holdfast_host::jobs` finds,
 //! guards and copies them.
 
+use holdfast_logging::escape;
 use anyhow::{Result, ensure};
 use holdfast_config::binds::Mounts;
 use holdfast_host::jobs::{self, Fate, Plan};
@@ -8,7 +9,6 @@ use holdfast_proto::setup::{Equipment, MigrateRequest};
 
 use super::Job;
 use crate::client::block_on;
-use crate::escape;
 use crate::nodes::Nodes;
 use crate::procedures::Context;
 use crate::runner::{Action, Step};

@@ -13,9 +13,10 @@
 
 use std::time::Duration;
 
+use holdfast_status::Key;
+
 use crate::migrate::Stage;
 use crate::runner::{Action, Check, Effect, Mark, Procedure, Step};
-use holdfast_status::internal::Key;
 
 /// Steps after the point of no return are tried again, because they may meet a daemon that is restarting.
 const RETRIES: usize = 5;

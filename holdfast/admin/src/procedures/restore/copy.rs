@@ -3,14 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
+use holdfast_host::local_directories::{binds, links};
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_beneath::RootedPath;
-use holdfast_host::migration::{binds, links};
 use rustix::fs::RenameFlags;
 
 use super::download::{Download, classes};
 use crate::backup::{Backup, Repository};
-use crate::escape;
 use crate::procedures::Context;
 use crate::restore::marker::active_here;
 use crate::restore::{Rules, Selection};

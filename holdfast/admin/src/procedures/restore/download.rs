@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use holdfast_monitoring::clock::Clock;
+use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_proto::control::{Classes, ClusterStatus, ListClassesRequest};
@@ -10,8 +12,6 @@ use holdfast_recordings::deletions::KEPT_FOR_MS;
 
 use crate::backup::{self, Backup, Repository, deleted::Filter};
 use crate::client::{ANSWER_WITHIN, block_on};
-use crate::clock::Clock;
-use crate::escape;
 use crate::procedures::Context;
 use crate::restore::Rules;
 

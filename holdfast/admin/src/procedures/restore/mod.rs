@@ -12,11 +12,12 @@ mod job;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use holdfast_status::Key;
+use holdfast_logging::escape;
+use holdfast_host::restore_marker::Origin;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_beneath::RootedPath;
-use holdfast_host::internal::Origin;
 use holdfast_proto::control::ClusterStatus;
-use holdfast_status::internal::Key;
 use holdfast_status::view::Cluster;
 
 pub use self::copy::Get;
@@ -28,9 +29,9 @@ use crate::backup::{Backup, Repository, Site, check_room, checksums, holds::Hold
 use crate::restore::marker::{Marker, active_here, lock, name_by_time};
 use crate::restore::{Comparison, Rules, Selection};
 use crate::runner::{Action, Check, Effect, Procedure, Step};
-use crate::{escape, pbx};
+use crate::pbx;
 
-pub const NAME: &str = holdfast_host::internal::RESTORE;
+pub const NAME: &str = holdfast_host::restore_marker::RESTORE;
 
 /// Finds a backup, given the cluster's status and the operator's choice of a cluster and a backup. Returns the backup
 /// with the name of the cluster that has made it.

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use holdfast_status::{Key, leaving_node};
 use anyhow::{Result, bail};
 use holdfast_host::procedures::Request;
-use holdfast_status::internal::{Key, leaving_node};
-use holdfast_status::orders::{STOP, drain};
 
 use super::model::{Model, NAMES};
 use crate::runner::hang::{Interruption, interruption};
@@ -151,10 +150,10 @@ impl Model {
     /// Gives a command on a node that is up, unless the daemon would refuse it.
     fn command(&mut self, command: Command) {
         let (key, on) = match command {
-            Command::Stop | Command::Start => (STOP.to_owned(), command == Command::Stop),
+            Command::Stop | Command::Start => (Key::Stop.to_string(), command == Command::Stop),
             Command::Maintenance => (Key::Maintenance.to_string(), true),
-            Command::Drain(node) => (drain(NAMES[node]), true),
-            Command::Undrain(node) => (drain(NAMES[node]), false),
+            Command::Drain(node) => (Key::Drain(NAMES[node]).to_string(), true),
+            Command::Undrain(node) => (Key::Drain(NAMES[node]).to_string(), false),
             Command::Switchover(node) => {
                 self.switchover = Some(node);
                 return self.settle();
@@ -164,7 +163,7 @@ impl Model {
         let is_needed = progress.is_some_and(|progress| progress.orders.contains(&key)) && !self.nodes[0].is_out;
         let is_refused = match command {
             _ if leaving_node(&self.orders, Key::parse(&key).unwrap(), on, 0).is_some() => true,
-            Command::Drain(node) => (0..3).all(|other| other == node || self.has_order(&drain(NAMES[other]))),
+            Command::Drain(node) => (0..3).all(|other| other == node || self.has_order(&Key::Drain(NAMES[other]).to_string())),
             Command::Start => is_needed || self.has_marker,
             Command::Undrain(_) => is_needed,
             _ => false,

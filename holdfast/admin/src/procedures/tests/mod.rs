@@ -11,7 +11,7 @@ mod model;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use holdfast_status::orders::{STOP, drain};
+use holdfast_status::Key;
 
 use self::cases::{Case, case, cases, identified, migration, restore, serving_cluster};
 use self::faults::{Command, Death, Fault, Moment};
@@ -66,7 +66,7 @@ fn supervise(model: &mut Model) {
 }
 
 fn serves_or_is_told_not_to(model: &Model) -> bool {
-    model.serves() || model.operators_orders.contains(STOP)
+    model.serves() || model.operators_orders.contains(&Key::Stop.to_string())
 }
 
 /// Runs a case with a fault at the action with the number `at`, and fails with the first promise that is broken.
@@ -85,11 +85,11 @@ fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Promise {
     let is_restore = case.name.starts_with("restore");
     let is_excused = fault == Fault::KeepsFailing || (fault == Fault::Loses(0) && !is_restore) || is_installation;
     // Release 0.2.0 has left the PBX stopped like this, and the model's operator does not repeat the command.
-    let is_as_found = !case.model.serves() && !is_restore && model.has_order(STOP) && model.record.is_none();
+    let is_as_found = !case.model.serves() && !is_restore && model.has_order(&Key::Stop.to_string()) && model.record.is_none();
     if !serves_or_is_told_not_to(&model) && !is_as_found {
         check(is_excused, "the PBX is down")?;
         let is_reported = progress.as_ref().is_some_and(|progress| progress.failure.is_some());
-        let has_other_alarm = model.has_marker || model.has_order(STOP) || model.nodes[0].is_down || is_installation;
+        let has_other_alarm = model.has_marker || model.has_order(&Key::Stop.to_string()) || model.nodes[0].is_down || is_installation;
         check(is_reported || has_other_alarm, "the PBX is down without an alarm")?;
     }
 
@@ -373,11 +373,11 @@ fn a_standby_takes_over_if_the_leaving_node_is_lost_before_its_last_order() {
 #[test]
 fn a_stopped_pbx_stays_stopped() {
     let mut stopped = serving_cluster();
-    stopped.set_order(STOP, true, None);
+    stopped.set_order(&Key::Stop.to_string(), true, None);
     let Case { procedure, model, .. } = migration("migrate", None, false);
     for (procedure, mut model) in [(procedure, model), (restore(Begins::Anew, false), stopped)] {
         assert_eq!(run(&mut model, procedure, false), Some(Outcome::Finished));
-        assert_eq!(model.orders_in_force(), [STOP.to_owned()].into());
+        assert_eq!(model.orders_in_force(), [Key::Stop.to_string()].into());
     }
     // The operator can start it while the migration still waits for a node.
     let Case {
@@ -386,7 +386,7 @@ fn a_stopped_pbx_stays_stopped() {
     model.failing = Some(Action::Prepare(2));
     assert!(matches!(run(&mut model, procedure, false), Some(Outcome::Postponed(_))));
     let progress = model.record.unwrap().progress();
-    assert_eq!((progress.orders, &*progress.step), (vec![drain("n3")], "Preparing n3"));
+    assert_eq!((progress.orders, &*progress.step), (vec![Key::Drain("n3").to_string()], "Preparing n3"));
 }
 
 #[test]
@@ -403,7 +403,7 @@ fn completing_the_migration_of_an_earlier_release_leaves_a_serving_pbx_alone() {
         is_restarted: true,
     };
     let mut model = serving_cluster();
-    model.failing = Some(Action::Give(vec![STOP.to_owned(), drain("n2"), drain("n3")]));
+    model.failing = Some(Action::Give(vec![Key::Stop.to_string(), Key::Drain("n2").to_string(), Key::Drain("n3").to_string()]));
     assert_eq!(
         run(&mut model, identified(plan.procedure()), false),
         Some(Outcome::Finished)

@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use holdfast_status::{End, Key, Owner};
 use anyhow::{Result, bail, ensure};
 use holdfast_host::procedures::Request;
 use holdfast_proto::control::{Order, Orders};
-use holdfast_status::internal::{End, Key, Owner};
-use holdfast_status::orders::{STOP, drain, local_stop};
 
 use super::faults::{Fault, Moment};
 use crate::outcome::State;
@@ -128,8 +127,8 @@ impl Model {
 
     /// Returns true if the cluster wants the PBX to run on the active node.
     fn is_wanted(&self) -> bool {
-        let runs = |node: usize| self.nodes[node].has_units && !self.has_order(&local_stop(NAMES[node]));
-        self.active.is_some_and(runs) && !self.has_order(STOP) && !self.has_marker
+        let runs = |node: usize| self.nodes[node].has_units && !self.has_order(&Key::LocalStop(NAMES[node]).to_string());
+        self.active.is_some_and(runs) && !self.has_order(&Key::Stop.to_string()) && !self.has_marker
     }
 
     fn is_broken(&self) -> bool {
@@ -145,7 +144,7 @@ impl Model {
     }
 
     pub(super) fn can_take_over(&self, node: usize) -> bool {
-        !self.nodes[node].is_down && !self.nodes[node].is_out && !self.has_order(&drain(NAMES[node]))
+        !self.nodes[node].is_down && !self.nodes[node].is_out && !self.has_order(&Key::Drain(NAMES[node]).to_string())
     }
 
     fn successor(&self, except: Option<usize>) -> Option<usize> {
@@ -189,7 +188,7 @@ impl Model {
         let is_unprepared = self.active.is_some_and(|node| !self.nodes[node].is_prepared);
         let broken = match self.cluster_serves() {
             _ if !self.operators_orders.is_subset(&self.orders_in_force()) => Some("an operator's order was ended"),
-            _ if self.runs_alone && self.operators_orders.contains(STOP) => Some("an operator's stop was ignored"),
+            _ if self.runs_alone && self.operators_orders.contains(&Key::Stop.to_string()) => Some("an operator's stop was ignored"),
             _ if self.has_address_alone && self.active.is_some() => Some("two servers have the address"),
             _ if self.runs_alone && (!self.is_copy_installed || self.copied_out != Some(self.calls)) => {
                 Some("calls are missing after leaving")
@@ -256,7 +255,7 @@ impl Model {
                 let is_given = matches!(action, Action::Give(_));
                 ensure!(self.has_quorum() && !self.nodes[self.here].is_out, "there is no quorum");
                 ensure!(
-                    is_given || !self.has_marker || !keys.contains(&STOP.into()),
+                    is_given || !self.has_marker || !keys.contains(&Key::Stop.to_string()),
                     "a restore is unfinished"
                 );
                 for key in keys {
@@ -266,7 +265,7 @@ impl Model {
             Action::Restart(node) => {
                 ensure!(!self.nodes[*node].is_down, "the node is down");
                 let is_dispensable = self.nodes.iter().all(|other| !other.is_down) && self.active != Some(*node);
-                ensure!(is_dispensable || self.has_order(STOP), "the daemon refuses");
+                ensure!(is_dispensable || self.has_order(&Key::Stop.to_string()), "the daemon refuses");
                 let node = &mut self.nodes[*node];
                 node.instance += 1;
                 node.is_outdated = false;
@@ -347,7 +346,7 @@ impl Model {
             Action::MarkAsLeft => {
                 self.writable_here()?;
                 self.has_left = true;
-                self.leaves_pbx_stopped = self.operators_orders.contains(STOP);
+                self.leaves_pbx_stopped = self.operators_orders.contains(&Key::Stop.to_string());
             }
             Action::Dismiss(node) => self.nodes[*node].is_out |= !self.nodes[*node].is_down,
             Action::StopHoldfast => self.nodes[0].is_out = true,
@@ -392,7 +391,7 @@ impl Model {
             Check::IsStandby(name) => self.active.is_some_and(|node| NAMES[node] != name),
             Check::PbxStopped => self.active.is_some() && !self.is_wanted(),
             Check::Serving | Check::HasStarted => {
-                let is_kept_down = self.has_order(STOP) || !self.is_configured;
+                let is_kept_down = self.has_order(&Key::Stop.to_string()) || !self.is_configured;
                 self.cluster_serves() || (self.active.is_some() && is_kept_down)
             }
             Check::Working => self.serves(),

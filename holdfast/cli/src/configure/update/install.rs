@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_admin::profile::update::Site;
+use holdfast_logging::escape::printable;
 use anyhow::{Result, anyhow, bail};
-use holdfast_admin::internal::update::Site;
 use holdfast_admin::nodes::Nodes;
 use holdfast_config::Config;
 use holdfast_host::profiles::Record;
 use holdfast_proto::control::SharedFile;
 
 use crate::configure::Apply;
-use crate::escape::printable;
 use crate::local;
 use crate::output::{complain, say};
 

@@ -12,10 +12,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use holdfast_status::words;
+use holdfast_logging::escape::{self, printable};
+use holdfast_admin::profile::update::{self, Difference, Site};
+use holdfast_admin::profile::Profile as Definition;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args, ValueEnum};
-use holdfast_admin::internal;
-use holdfast_admin::internal::update::{self, Difference, Site};
 use holdfast_admin::procedures::migrate::{NAME, add_directories};
 use holdfast_config::{Config, Unit, defaults, edit, text};
 use holdfast_host::profiles::{RECORD_FILE, Record};
@@ -23,11 +25,10 @@ use holdfast_proto::control::SharedFile;
 
 use self::install::with_contents;
 use super::status_for_change;
-use crate::escape::{self, printable};
 use crate::init::{Placeholders, Profile};
 use crate::output::say;
 use crate::procedure::{Flags, Screen};
-use crate::{question, words};
+use crate::question;
 
 /// Give the site the units and scripts of the installed package's profile, on the active node
 ///
@@ -113,7 +114,7 @@ impl UpdateProfile {
         } else if plan.declined == 0 {
             say(&nothing)?;
         }
-        for lack in internal::left_to_operator(&plan.future, &profile.directories()?) {
+        for lack in holdfast_admin::doctor::left_to_operator(&plan.future, &profile.directories()?) {
             say(&format!("WARNING: {} {}", lack.what, lack.advice))?;
         }
         if self.dry_run {
@@ -140,7 +141,7 @@ impl UpdateProfile {
     }
 
     /// Shows each difference, and has the operator decide where that is needed.
-    fn plan(&self, config: &Config, site: &Site, profile: &internal::Profile, wanted: &Record) -> Result<Plan> {
+    fn plan(&self, config: &Config, site: &Site, profile: &Definition, wanted: &Record) -> Result<Plan> {
         let mut declined = 0;
         let mut decide = |difference: &Difference| {
             let is_taken = self.decide(difference)?;
@@ -203,7 +204,7 @@ impl UpdateProfile {
 
     /// Loads the profile that `--profile` or else the record names. Without either, it recognises a built-in profile by
     /// the site's units.
-    fn find_profile(&self, config: &Config, record: Option<&Record>) -> Result<internal::Profile> {
+    fn find_profile(&self, config: &Config, record: Option<&Record>) -> Result<Definition> {
         ensure!(
             !config.units.is_empty(),
             "the cluster has no PBX yet. Run `holdfast migrate` first"
@@ -213,15 +214,15 @@ impl UpdateProfile {
         }
         let named = self.profile.map(Profile::source);
         if let Some(source) = named.as_ref().or(record.map(|record| &record.source)) {
-            let profile = internal::Profile::load_installed(source)
+            let profile = Definition::load_installed(source)
                 .with_context(|| format!("loading the profile {}; --profile names another", printable(source)))?;
             profile.check_units()?;
             return Ok(profile);
         }
-        let base = internal::Profile::of_units(&config.units)
+        let base = Definition::of_units(&config.units)
             .context("the units are not those of a built-in profile. Name the site's profile with --profile")?;
         // Load it again as it is installed here, because a profile that extends this one may run the same service.
-        let profile = internal::Profile::load_installed(base.name())?;
+        let profile = Definition::load_installed(base.name())?;
         say(&format!(
             "This site has the profile {}, but no record of its version. So only you can tell your own edits from the \
              profile's changes.",
@@ -278,7 +279,7 @@ fn show(difference: &Difference) -> Result<()> {
 }
 
 /// Returns those of the profile's files that this node has.
-fn read_files(config: &Config, profile: &internal::Profile) -> Result<BTreeMap<String, String>> {
+fn read_files(config: &Config, profile: &Definition) -> Result<BTreeMap<String, String>> {
     let mut files = BTreeMap::new();
     for file in profile.files(&str::to_owned) {
         let path = config.file.with_file_name(&file.path);
@@ -292,7 +293,7 @@ fn read_files(config: &Config, profile: &internal::Profile) -> Result<BTreeMap<S
 }
 
 /// Finds the address that the site has in place of `{public_address}`.
-fn public_address(profile: &internal::Profile, site: &Site) -> Option<IpAddr> {
+fn public_address(profile: &Definition, site: &Site) -> Option<IpAddr> {
     profile.files(&str::to_owned).iter().find_map(|file| {
         let template = String::from_utf8_lossy(&file.contents);
         let (before, after) = template.lines().find_map(|line| line.split_once("{public_address}"))?;
@@ -314,7 +315,7 @@ fn keep_recording(text: String, site: &Site) -> String {
 }
 
 /// Adds the profile's classes for those directories that have none, and removes PortSIP's from the site of another PBX.
-fn with_classes(config: &Config, text: &str, profile: &internal::Profile) -> Result<(String, Config)> {
+fn with_classes(config: &Config, text: &str, profile: &Definition) -> Result<(String, Config)> {
     let has_binds = config.units.iter().any(|unit| !unit.binds.is_empty());
     let (text, config) = if has_binds && !profile.classes().is_empty() {
         edit::without_default_classes(config, text)?
@@ -344,12 +345,12 @@ fn check_probes(config: &Config, site: &Site, plan: &Plan, files: &[SharedFile])
             ))?;
             continue;
         };
-        let Err(error) = internal::probe(&plan.future, &plan.text, files, unit) else {
+        let Err(error) = holdfast_admin::unit_check::probe(&plan.future, &plan.text, files, unit) else {
             continue;
         };
         // If the present probes fail too, the fault may not be that of the update.
         ensure!(
-            internal::probe(config, &site.config, &present_files, present).is_err(),
+            holdfast_admin::unit_check::probe(config, &site.config, &present_files, present).is_err(),
             "the PBX passes its present probes, but not the new ones: {error:#}. Keep your own lines for that probe, or give \
              the PBX what it needs. Nothing was changed"
         );

@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use holdfast_logging::escape;
 use holdfast_config::edit::Replacement;
 use holdfast_config::{ConfigError, edit, text};
 use holdfast_replicator::register::configuration::{self, Decision};
@@ -10,7 +11,6 @@ use holdfast_storage::error::chain;
 use tonic::Status;
 
 use super::ParticipantService;
-use crate::escape;
 use crate::sync::lock;
 
 const RETRY_AFTER: Duration = Duration::from_secs(3);

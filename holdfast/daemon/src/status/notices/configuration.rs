@@ -1,5 +1,7 @@
 //! Notices about the configuration, the certificates and the clock.
 
+use holdfast_status::{Kind, words};
+use holdfast_logging::escape;
 use holdfast_config::summary;
 use holdfast_config::tls_files::End;
 use holdfast_config::units_fingerprint;
@@ -7,9 +9,7 @@ use holdfast_proto::control::Members;
 use holdfast_replicator::runtime::clock::unix_ms;
 
 use super::Notices;
-use crate::report::Kind;
 use crate::status::clocks;
-use crate::{escape, words};
 
 /// A certificate is reported this long before it expires.
 const WARN_DAYS: i64 = 30;

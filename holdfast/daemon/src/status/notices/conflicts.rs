@@ -1,12 +1,12 @@
 //! Notices about stores that disagree.
 
-use holdfast_proto::internal::relation::Summary;
-use holdfast_replicator::NodeId;
-use holdfast_replicator::internal::{Conflict, Period, Relation};
+use holdfast_status::Kind;
+use holdfast_monitoring::clock::Clock;
+use holdfast_replicator::node::{Period, Relation};
+use holdfast_proto::relation::Summary;
+use holdfast_replicator::{NodeId, Conflict};
 
 use super::Notices;
-use crate::clock::Clock;
-use crate::report::Kind;
 
 impl Notices<'_> {
     pub(super) fn conflicts(&mut self) {
@@ -109,7 +109,7 @@ fn when(period: Period, clock: &Clock) -> String {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_proto::internal::relation;
+    use holdfast_proto::relation;
 
     use super::*;
 

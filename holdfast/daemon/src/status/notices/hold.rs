@@ -2,13 +2,12 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use holdfast_status::{Kind, words};
 use holdfast_proto::control::NodeStatus;
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::runtime::clock::unix_ms;
 
 use super::Notices;
-use crate::report::Kind;
-use crate::words;
 
 impl Notices<'_> {
     pub(super) fn suspension(&mut self, until_ms: u64) {

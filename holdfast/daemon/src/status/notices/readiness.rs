@@ -1,13 +1,13 @@
 //! This node's findings, with their details. `holdfast_status` adds the findings that only the peers can see.
 
-use holdfast_placement::internal::Rule;
+use holdfast_status::words;
+use holdfast_status::agent_report::{findings_of, sentences_of};
+use holdfast_catalog::Rule;
 use holdfast_placement::{Finding, Findings};
 use holdfast_proto::control::AgentReport;
 use holdfast_replicator::node::view::View;
-use holdfast_status::internal::{findings_of, sentences_of};
 
 use crate::status::Sources;
-use crate::words;
 
 /// Returns this node's findings. `offer` names the active node if that node has offered this one a resync.
 pub(crate) fn findings(sources: &Sources, view: &View, offer: Option<&str>) -> Findings {

@@ -1,5 +1,6 @@
 //! Reports a PBX that spends its time waiting for writes to its recordings.
 
+use holdfast_status::Kind;
 use holdfast_fuse_mount::traffic::waiting_writers;
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::key;
@@ -7,7 +8,6 @@ use holdfast_storage::meta::record::Inode;
 use holdfast_storage::overlay::Known;
 
 use super::Notices;
-use crate::report::Kind;
 
 impl Notices<'_> {
     pub(super) fn recorders(&mut self) {

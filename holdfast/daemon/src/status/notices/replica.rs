@@ -1,12 +1,11 @@
 //! Notices about the stores and disks of this node and its peers.
 
+use holdfast_status::{Kind, words};
 use holdfast_replicator::node::disk_health::Fault;
 use holdfast_replicator::resync::{Failure, ResyncError};
 use holdfast_replicator::runtime::clock::unix_ms;
 
 use super::Notices;
-use crate::report::Kind;
-use crate::words;
 
 impl Notices<'_> {
     pub(super) fn replica(&mut self) {

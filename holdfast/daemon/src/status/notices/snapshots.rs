@@ -1,9 +1,8 @@
 //! Notices about snapshots that ended early, backups and restores.
 
 use super::Notices;
-use crate::report::Kind;
+use holdfast_status::{Kind, jobs};
 use holdfast_replicator::runtime::clock::unix_ms;
-use holdfast_status::jobs;
 use std::sync::atomic::Ordering;
 
 impl Notices<'_> {
@@ -37,7 +36,7 @@ impl Notices<'_> {
             let what = "a restore from a backup is unfinished, so no node starts the PBX";
             self.raise(Kind::RestoreUnfinished, what);
         } else if sources.backup.has_set_aside.load(Ordering::Relaxed) {
-            let directory = crate::escape::path(sources.local.config.mount.path.join(holdfast_host::SET_ASIDE));
+            let directory = holdfast_logging::escape::path(sources.local.config.mount.path.join(holdfast_config::defaults::SET_ASIDE));
             self.raise(
                 Kind::RestoreFilesKept,
                 format!("{directory} has the files that a restore has set aside"),

@@ -7,11 +7,12 @@ use std::os::fd::AsRawFd as _;
 use std::process::Command;
 use std::time::Duration;
 
+use vip_agent_core::BootMs;
 use socket2::SockRef;
 
 use super::super::program::LOOPBACK;
 use super::super::{Gate, silences};
-use crate::clock::{self, BootMs};
+use crate::clock;
 
 const VIPS: [&str; 2] = ["10.0.0.9", "fd00::9"];
 const PORTS: [&str; 2] = ["10.0.0.9:5060", "[fd00::9]:5060"];

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use vip_agent_core::{BootMs, Intervention};
 use futures::future::{AbortHandle, Abortable, BoxFuture, OptionFuture, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -15,8 +16,6 @@ use super::calls::{Answer, Call, Event, Failure};
 use super::engine::Engine;
 use super::host::Host;
 use super::owner::{Command, Effect, Input, Owner, Reply, Settings, Step};
-use crate::clock::BootMs;
-use crate::core::Intervention;
 use crate::pbx::units::{Binds, ClusterView, UnitContext};
 
 type Replier = oneshot::Sender<Result<Reply, String>>;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use std::time::Duration;
 
+use holdfast_status::sameness::OpenFiles;
 use bollard::errors::Error as ApiError;
 use bollard::exec::StartExecOptions;
 use bollard::models::{
@@ -19,7 +20,6 @@ use bollard::query_parameters::{
 use bollard::{API_DEFAULT_VERSION, Docker};
 use futures::{Stream, TryStreamExt as _, future};
 use holdfast_proto::control::Listener;
-use holdfast_status::internal::OpenFiles;
 use holdfast_system::docker::ImageContent;
 use tokio::sync::mpsc;
 use tracing::info;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use vip_agent_core::{BootMs, Now};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use holdfast_config::compose::review;
@@ -18,7 +19,7 @@ use super::container::Container;
 use super::owner::{Handover, Settings};
 use super::project::{Project, directory_name};
 use super::saved::Saved;
-use crate::clock::{self, BootMs, Now};
+use crate::clock;
 use crate::error::{Error, Result};
 use crate::handoff;
 use crate::pbx::probes::{output_of, run};

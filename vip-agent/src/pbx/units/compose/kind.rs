@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use vip_agent_core::{Observation, Reported, Seen, Verb};
+use holdfast_status::sameness::OpenFiles;
 use async_trait::async_trait;
 use holdfast_config::{Unit, UnitControl};
-use holdfast_status::internal::OpenFiles;
-use vip_agent_core::internal::{Observation, Reported};
 
 use super::{Compose, Mode};
-use crate::core::{Seen, Verb};
 use crate::error::Result;
 use crate::pbx::units::freezer::Freezer;
 use crate::pbx::units::kind::{self, Reporter, UnitKind};

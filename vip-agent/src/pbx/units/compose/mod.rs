@@ -24,6 +24,7 @@ mod simulation;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use vip_agent_core::{Check, Goal, Intervention, ServiceSeen};
 use holdfast_config::Unit;
 use holdfast_proto::control::Listener;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -35,7 +36,6 @@ use self::host::{Host, Server};
 pub(crate) use self::owner::Mode;
 use self::owner::{Command, Reply};
 use super::{ClusterView, Environment, UnitContext};
-use crate::core::{Check, Goal, Intervention, ServiceSeen};
 use crate::error::{Error, Result};
 use crate::pbx::software::Surveyed;
 

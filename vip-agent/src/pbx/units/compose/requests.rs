@@ -8,8 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::clock::BootMs;
-use crate::core::Intervention;
+use vip_agent_core::{BootMs, Intervention};
 
 /// A stop that is not complete after this long never will be: the container has ignored its signal, or the engine
 /// hangs.

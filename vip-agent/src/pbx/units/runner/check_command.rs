@@ -4,9 +4,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use holdfast_catalog::Fault;
 use holdfast_logging::escape;
 use holdfast_status::Kind;
-use holdfast_status::internal::Fault;
 
 use super::Runner;
 use crate::pbx::probes;

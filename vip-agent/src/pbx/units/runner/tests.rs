@@ -1,7 +1,7 @@
+use vip_agent_core::{Check, UnitPolicy};
 use holdfast_config::{Health, SipTarget, SipTransport, UnitControl};
 
 use super::*;
-use crate::core::{Check, UnitPolicy};
 
 const YES: &str = "/bin/true";
 const NO: &str = "/bin/false";

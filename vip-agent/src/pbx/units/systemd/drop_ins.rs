@@ -17,14 +17,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use vip_agent_core::BootMs;
+use holdfast_config::service_files::{self, ServiceFile, Template};
 use anyhow::{Context as _, Result, ensure};
-use holdfast_config::internal::service_files::{self, ServiceFile, Template};
 use holdfast_system::systemctl;
 use tracing::info;
 
 use super::certbot;
 use super::permit::{self, Permit};
-use crate::clock::{self, BootMs};
+use crate::clock;
 
 /// The package's `postrm` creates this file when it disables the services for a release that cannot grant permits.
 const DOWNGRADED: &str = "/run/holdfast-downgraded";

@@ -17,10 +17,11 @@ mod starts;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use holdfast_status::internal::OpenFiles;
+use vip_agent_core::systemd::{End, History, Reading};
+use vip_agent_core::Intervention;
+use holdfast_status::sameness::OpenFiles;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-use vip_agent_core::internal::systemd::{End, History, Reading};
 use zbus::zvariant::DynamicType;
 use zbus::{Connection, Message, OwnedObjectPath, OwnedVariant};
 
@@ -29,7 +30,6 @@ pub use self::permit::before_start;
 pub(super) use self::service::Service;
 use self::signals::Listener;
 use super::{cgroup, lock, packages};
-use crate::core::Intervention;
 use crate::error::{Error, Result};
 
 const SYSTEMD: &str = "org.freedesktop.systemd1";

@@ -5,7 +5,7 @@
 //! It matters when an operator has stopped the unit. `Mandate::refuses_start` then refuses an automatic start, as by a
 //! boot or a package, and allows one that somebody has asked for.
 
-use vip_agent_core::internal::Requester;
+use vip_agent_core::Requester;
 
 use super::{OWN_JOBS, Systemd, signals, system_state};
 use crate::pbx::units::packages::{self, Systemctl};

@@ -4,13 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use vip_agent_core::{Observation, Intervention, Seen};
+use holdfast_status::sameness::OpenFiles;
 use async_trait::async_trait;
-use holdfast_status::internal::OpenFiles;
 use tracing::warn;
-use vip_agent_core::internal::Observation;
 
 use super::{Systemd, freepbx, journal};
-use crate::core::{Intervention, Seen};
 use crate::error::{Error, Result};
 use crate::pbx::units::asterisk::Scope;
 use crate::pbx::units::kind::{Reporter, Shared, UnitKind};

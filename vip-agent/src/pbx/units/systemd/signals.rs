@@ -6,14 +6,15 @@ use std::num::NonZeroUsize;
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
+use vip_agent_core::BootMs;
+use vip_agent_core::systemd::{Asker, History, ServiceResult};
 use futures::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
-use vip_agent_core::internal::systemd::{Asker, History, ServiceResult};
 use zbus::message::Type;
 use zbus::{Connection, MatchRule, Message, MessageStream, OwnedObjectPath, OwnedVariant};
 
 use super::{MANAGER, SYSTEMD};
-use crate::clock::{self, BootMs};
+use crate::clock;
 use crate::pbx::units::{lock, packages};
 
 /// The queue for signals is long, because a reload makes systemd announce every unit.

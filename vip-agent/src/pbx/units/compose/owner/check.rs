@@ -17,10 +17,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use vip_agent_core::{BootMs, Check, Goal, Seen, ServiceSeen};
+
 use super::launch::Stage;
 use super::{Owner, Poll, Since, Step, catch_failure, wait_until};
-use crate::clock::BootMs;
-use crate::core::{Check, Goal, Seen, ServiceSeen};
 use crate::pbx::units::compose::calls::Request;
 use crate::pbx::units::compose::container::{self, Container, State, of_service};
 use crate::pbx::units::compose::project::Project;

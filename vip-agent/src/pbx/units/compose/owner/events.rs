@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use vip_agent_core::{BootMs, Goal, Intervention};
+
 use super::{Effect, Job, Owner, Poll, Since, Step, catch_failure, wait_until};
-use crate::clock::BootMs;
-use crate::core::{Goal, Intervention};
 use crate::pbx::units::compose::calls::{ANSWER_WITHIN, Call, Cause, Event, Request};
 use crate::pbx::units::compose::container::Container;
 use crate::pbx::units::compose::conversion;

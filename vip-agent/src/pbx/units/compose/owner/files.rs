@@ -5,8 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use vip_agent_core::BootMs;
+
 use super::{Owner, Poll, Since, Step, Unready, catch_failure};
-use crate::clock::BootMs;
 use crate::pbx::units::compose::calls::{Call, Files};
 use crate::pbx::units::compose::container::{Container, of_service};
 use crate::pbx::units::compose::project::Project;

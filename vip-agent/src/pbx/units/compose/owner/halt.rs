@@ -9,8 +9,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use vip_agent_core::BootMs;
+
 use super::{Effect, Owner, Poll, Since, Step, Unready, catch_failure, poll_all, wait_until};
-use crate::clock::BootMs;
 use crate::pbx::units::compose::calls::{Call, Request};
 use crate::pbx::units::compose::container::{Container, State};
 

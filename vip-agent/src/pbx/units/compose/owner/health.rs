@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use vip_agent_core::BootMs;
+
 use super::{Owner, Poll, Since, Step, catch_failure, wait_until};
-use crate::clock::BootMs;
 use crate::pbx::units::compose::calls::{Cause, Request};
 use crate::pbx::units::compose::container::{Container, State};
 

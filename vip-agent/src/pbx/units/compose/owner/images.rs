@@ -8,12 +8,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use holdfast_status::internal::Record;
+use holdfast_status::Record;
+use vip_agent_core::{BootMs, Goal};
 use tracing::warn;
 
 use super::{Effect, Owner, Poll, Since, Step, catch_failure, poll_all};
-use crate::clock::BootMs;
-use crate::core::Goal;
 use crate::pbx::units::compose::calls::{Call, Files, Image, Request};
 use crate::pbx::units::compose::container::{Container, State};
 use crate::pbx::units::compose::conversion::Conversion;

@@ -10,14 +10,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use vip_agent_core::{BootMs, Goal};
 use tracing::{info, warn};
 
 use super::create::Creation;
 use super::halt::{Kill, Release, Scope};
 use super::health::OwnCheck;
 use super::{Owner, Poll, Since, Step, Unready, catch_failure, poll_all, wait_until};
-use crate::clock::BootMs;
-use crate::core::Goal;
 use crate::pbx::units::compose::calls::{Call, Cause, Request, Up};
 use crate::pbx::units::compose::container::{State, of_service};
 use crate::pbx::units::compose::project::{Condition, Project};

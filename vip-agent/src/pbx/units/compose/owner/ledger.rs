@@ -9,8 +9,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use vip_agent_core::BootMs;
+
 use super::{Effect, Owner, Poll, Step, Unready};
-use crate::clock::BootMs;
 use crate::pbx::units::compose::calls::{Answer, Call, Cause, Failure, FromAnswer};
 
 /// An answer that nobody has asked for in this time is forgotten.

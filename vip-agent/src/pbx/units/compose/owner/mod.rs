@@ -53,16 +53,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use vip_agent_core::{Mandate, BootMs, Now, Check, Intervention};
 use holdfast_config::Unit;
-use vip_agent_core::internal::Mandate;
 
 pub(crate) use self::launch::Mode;
 use self::ledger::{Ledger, Since};
 use super::calls::{Answer, Call, Event, Failure};
 use super::container::Container;
 use super::project::Project;
-use crate::clock::{BootMs, Now};
-use crate::core::{Check, Intervention};
 use crate::pbx::software::Surveyed;
 use crate::pbx::units::records::Records;
 

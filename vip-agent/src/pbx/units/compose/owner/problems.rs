@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use holdfast_catalog::Fault;
 use holdfast_config::compose::Remarks;
 use holdfast_placement::Finding;
-use holdfast_status::internal::Fault;
 use holdfast_status::{Kind, words};
 
 use super::{Owner, Poll, Since, Step, catch_failure};

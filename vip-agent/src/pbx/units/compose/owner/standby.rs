@@ -8,10 +8,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use vip_agent_core::BootMs;
+
 use super::create::Creation;
 use super::halt::{Release, Scope};
 use super::{Mode, Owner, Poll, Since, Step, catch_failure};
-use crate::clock::BootMs;
 use crate::pbx::units::compose::calls::{Call, Request};
 use crate::pbx::units::compose::container::of_service;
 use crate::pbx::units::compose::project::Project;

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_status::{Kind, Record};
+use holdfast_catalog::Fault;
 use holdfast_proto::control::{DataVersion, RecordedImage};
-use holdfast_status::Kind;
-use holdfast_status::internal::{Fault, Record};
 use holdfast_system::docker::COPY_REPOSITORY;
 
 use super::images::{all_pins, are_files_compared};

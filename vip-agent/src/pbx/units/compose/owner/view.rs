@@ -14,8 +14,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use vip_agent_core::BootMs;
+
 use super::{Owner, Poll, Since, Step, Unready, catch_failure, wait_until};
-use crate::clock::BootMs;
 use crate::pbx::units::compose::calls::{Answer, Call, Cause, Details, Failure, FromAnswer, Processes, Request};
 use crate::pbx::units::compose::container::{Container, State};
 

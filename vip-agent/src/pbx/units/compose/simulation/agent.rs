@@ -4,13 +4,13 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use vip_agent_core::{Check, Core, Duty, Event, Outcome, Policy, Seen, Verb};
 use holdfast_config::{Unit, UnitControl};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::machine::{FILE, Machine, SERVICES};
 use super::world::GRACE_MS;
-use crate::core::{Check, Core, Duty, Event, Outcome, Policy, Seen, Verb};
 use crate::error::Error;
 use crate::pbx::software::{MISSING, Surveyed};
 use crate::pbx::units::compose::driver::Driver;

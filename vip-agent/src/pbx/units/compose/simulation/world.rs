@@ -3,19 +3,17 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 
+use vip_agent_core::{Facts, role_report, BootMs, Event};
 use holdfast_fake_docker::Docker;
 use holdfast_placement::Finding;
 use holdfast_proto::control::{LeaseFacts, Role};
 use holdfast_status::Kind;
 use holdfast_system::docker::{COPY_REPOSITORY, ImageContent};
 use tokio::sync::watch;
-use vip_agent_core::{Facts, role_report};
 
 use super::agent::Agent;
 use super::machine::{Machine, SERVICES};
 use super::vendor::{Data, Vendor};
-use crate::clock::BootMs;
-use crate::core::Event;
 use crate::pbx::units::compose::host::Host as _;
 use crate::pbx::units::lock;
 
