@@ -34,4 +34,3 @@ pub use node::AgentFacts;
 pub use runtime::handle::{Handle, Rotten};
 pub use runtime::start::{Options, Replica};
 pub use write::gate::Gate;
-

@@ -36,6 +36,5 @@ pub mod store;
 pub mod types;
 pub mod zeros;
 
-
 /// The store that the daemon uses, with the real disk and RocksDB.
 pub type RealStore = store::Store<disk::real::RealDisk, meta::rocks::Rocks>;

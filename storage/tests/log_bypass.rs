@@ -3,16 +3,16 @@
 //! read back.
 
 use crate::node::{SMALL, identity};
-use holdfast_storage::error::{StoreError, LogError};
 use bytes::Bytes;
 use holdfast_storage::apply::{Applier, Committed};
 use holdfast_storage::data::{self, sums};
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow};
+use holdfast_storage::error::{LogError, StoreError};
 use holdfast_storage::integrity::repair::State;
-use holdfast_storage::log::effects::{Effect, Entry};
-use holdfast_storage::log::Thresholds;
 use holdfast_storage::log::LogEntry;
+use holdfast_storage::log::Thresholds;
+use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open::{self, Opened};
 use holdfast_storage::resync::Target;

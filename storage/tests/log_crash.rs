@@ -1,10 +1,10 @@
 //! Compares the log with an in-memory model under random appends, conflicts, trims and restarts, with a crash at every
 //! disk call. Acknowledged entries survive, replaced entries never return, and the hard state never goes backwards.
 
-use holdfast_storage::error::LogError;
 use bytes::Bytes;
 use holdfast_storage::disk::Disk as _;
 use holdfast_storage::disk::sim::SimDisk;
+use holdfast_storage::error::LogError;
 use holdfast_storage::log::{Extent, Geometry, HardState, Log, LogEntry, Recovered};
 use holdfast_storage::types::{LogIndex, Term};
 use proptest::prelude::*;

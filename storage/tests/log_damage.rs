@@ -1,9 +1,9 @@
 //! Which damage makes the log refuse to open, and which it cuts off as a torn tail.
 
-use holdfast_storage::error::LogError;
 use bytes::Bytes;
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow};
+use holdfast_storage::error::LogError;
 use holdfast_storage::log::{Extent, Geometry, HardState, Log, LogEntry};
 use holdfast_storage::types::{LogIndex, Term};
 

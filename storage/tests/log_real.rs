@@ -1,7 +1,7 @@
 //! Tests the log on a real disk.
 
-use holdfast_storage::error::LogError;
 use holdfast_storage::disk::real::RealDisk;
+use holdfast_storage::error::LogError;
 use holdfast_storage::log::{HardState, Log, LogEntry};
 use holdfast_storage::types::{LogIndex, Term};
 

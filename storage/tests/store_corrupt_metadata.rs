@@ -104,7 +104,9 @@ fn the_committed_entries_are_known_after_the_ancestry_is_lost() {
     node.checkpoint().unwrap();
     let (committed, Node { disk, meta, .. }) = (node.logged(), node);
     meta.corrupt(Bytes::from_static(b"z")..Bytes::from_static(b"zz"));
-    let target = holdfast_storage::resync::Target::begin_keeping(disk, meta, &identity(), true, None, 0, &mut |_, _| {}).unwrap();
+    let target =
+        holdfast_storage::resync::Target::begin_keeping(disk, meta, &identity(), true, None, 0, &mut |_, _| {})
+            .unwrap();
     assert_eq!(target.ancestry().unwrap().tip().unwrap().last, committed);
     // The checksums come from the data files, so no data has to be fetched.
     assert!(target.size().unwrap().bytes >= 64 * 4096);

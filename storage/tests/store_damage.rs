@@ -4,10 +4,10 @@
 use crate::model::{at, ops};
 use crate::node::script::{Life, Step, borders, steps};
 use crate::node::{Node, SMALL, identity};
-use holdfast_storage::error::{StoreError, chain, LogError};
 use holdfast_storage::data::{self, sums};
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow};
+use holdfast_storage::error::{LogError, StoreError, chain};
 use holdfast_storage::integrity::check::{self as checks, Found, Part};
 use holdfast_storage::log::effects::{CheckPart, Effect};
 use holdfast_storage::meta::sim::SimMeta;

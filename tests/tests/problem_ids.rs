@@ -137,11 +137,11 @@ fn has_id(tokens: &BTreeSet<&str>, id: &str) -> bool {
 #[test]
 fn every_problem_id_is_asserted_by_a_test() {
     let mut files = workspace_sources();
-    files.retain(|file| !file.ends_with("problem_ids.rs") && !file.starts_with("../common/status/catalog"));
+    files.retain(|file| !file.ends_with("problem_ids.rs") && !file.starts_with("../common/health/src/catalog"));
     let sources: Vec<String> = files.iter().map(|file| test_code(file)).collect();
     let tokens: BTreeSet<&str> = sources.iter().flat_map(|code| checked_tokens(code)).collect();
 
-    let catalog = fs::read_to_string("../common/status/catalog/src/rows.rs").unwrap();
+    let catalog = fs::read_to_string("../common/health/src/catalog/rows.rs").unwrap();
     let headings = catalog.lines().filter(|line| line.ends_with(" {"));
     let mut ids: Vec<&str> = headings.filter_map(|line| line.split('"').nth(1)).collect();
     assert_eq!(ids.len(), catalog.matches(" advice: ").count());

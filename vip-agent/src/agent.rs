@@ -14,7 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use vip_agent_core::reach::Input;
-use vip_agent_core::{BootMs, AddressEvent, Core, Duty, Event, Policy, ReloadedUnit};
+use vip_agent_core::{AddressEvent, BootMs, Core, Duty, Event, Policy, ReloadedUnit};
 
 use crate::handoff;
 use holdfast_config::{Config, Vip};
@@ -71,7 +71,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
     let is_finished = ended.await.unwrap_or_else(|_| {
         // The VIP expires, and what this process knew about the units is lost.
         error!("the thread that renews the VIP has panicked");
-        holdfast_logging::flush();
+        holdfast_system::logging::flush();
         std::process::abort()
     })?;
     if is_finished {

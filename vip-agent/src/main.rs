@@ -9,9 +9,9 @@
 
 use std::time::Duration;
 
-use holdfast_config::agent_arguments::Arguments;
 use anyhow::Context;
 use clap::Parser;
+use holdfast_config::agent_arguments::Arguments;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tracing::info;
@@ -19,10 +19,10 @@ use tracing::info;
 fn main() -> anyhow::Result<()> {
     holdfast_config::version::init(holdfast_commit::commit!());
     let arguments = Arguments::try_parse().unwrap_or_else(|error| {
-        let printable = Arguments::try_parse_from(holdfast_logging::escape::printable_arguments()).err();
+        let printable = Arguments::try_parse_from(holdfast_system::escape::printable_arguments()).err();
         printable.unwrap_or_else(|| clap::Error::new(error.kind())).exit()
     });
-    let _log = holdfast_logging::init("info").context("starting the log")?;
+    let _log = holdfast_system::logging::init("info").context("starting the log")?;
     if let Some(service) = &arguments.before_start {
         let decision = vip_agent::before_start(service).context("withdrawing the service's permit")?;
         info!("{decision}");

@@ -4,10 +4,10 @@ use crate::error::{Error, Result};
 use crate::pbx::units::Systemd;
 
 use std::time::Duration;
-use vip_agent_core::Event;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::info;
+use vip_agent_core::Event;
 
 /// The time within which `systemctl restart` queues the jobs for all its arguments. The agent keeps working meanwhile.
 const JOBS_QUEUED_WITHIN: Duration = Duration::from_millis(300);

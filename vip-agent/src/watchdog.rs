@@ -14,9 +14,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use vip_agent_core::BootMs;
 use holdfast_config::{Timers, Watchdog as Settings};
 use tracing::{info, warn};
+use vip_agent_core::BootMs;
 
 use crate::clock;
 

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_logging::escape;
+use holdfast_system::escape;
 
 use crate::check::to_ms;
 use crate::error::ConfigError;

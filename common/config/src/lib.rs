@@ -73,7 +73,6 @@ pub use units::{units_fingerprint, units_summary};
 pub use vip::is_routed;
 pub use vip::{ReachTarget, VIPS_MAX, renew_min_lease_limit};
 
-
 /// Reads and checks a node's configuration, with the certificate and the key that it names.
 #[expect(
     clippy::disallowed_methods,

@@ -91,7 +91,7 @@ fn forms_of(secret: &str) -> Vec<String> {
     }
     vec![
         secret.escape_debug().to_string(),
-        holdfast_logging::escape::escape(secret),
+        holdfast_system::escape::escape(secret),
         secret.to_owned(),
     ]
 }

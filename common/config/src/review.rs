@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::SystemTime;
 
-use holdfast_logging::escape;
+use holdfast_system::escape;
 
 use crate::document::Document;
 use crate::error::ConfigError;

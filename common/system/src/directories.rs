@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use holdfast_beneath::RootedPath;
+use crate::safe_path::RootedPath;
 
 /// Creates `copy` and the missing directories above it. Each gets the owner and the mode of the directory that lies as
 /// far above `original`. Where that does not exist, it belongs to root and everybody may enter it.

@@ -1,18 +1,20 @@
-//! The one way in which both programs reach the server: other programs, systemd, Docker, mounts, accounts and network
-//! interfaces. Nothing here knows Holdfast's configuration.
-
-#![doc(hidden)]
+//! What both programs need of the server: other programs, systemd, Docker, mounts, accounts, network interfaces, paths,
+//! clocks and the log. Nothing here knows Holdfast's configuration.
 
 pub mod accounts;
+pub mod clock;
 pub mod directories;
 pub mod docker;
+pub mod escape;
 pub mod interfaces;
 pub mod jobs;
 pub mod links;
+pub mod logging;
 pub mod mounts;
 pub mod processes;
 pub mod program;
 pub mod readers;
+pub mod safe_path;
 pub mod systemctl;
 pub mod transient;
 

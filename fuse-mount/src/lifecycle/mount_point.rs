@@ -139,7 +139,7 @@ fn ensure_empty_directory(path: &Path) -> Result<(), MountError> {
         None => Ok(()),
         Some(Ok(entry)) => Err(MountError::NotEmpty {
             path: path.to_owned(),
-            entry: holdfast_logging::escape::path(entry.file_name()),
+            entry: holdfast_system::escape::path(entry.file_name()),
         }),
         Some(Err(error)) => Err(failed("reading")(error)),
     }

@@ -10,12 +10,12 @@ use crate::read_pool::{PendingReply, ReadPool};
 use bytes::Bytes;
 use fuser::Errno;
 use holdfast_recordings::interrupted::part_name;
-use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::write::request::{Failure, Request, Wait};
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::recordings::Reason;
 use holdfast_storage::plan::op::{Op, Refusal, Reply, Step};
 use holdfast_storage::types::{Ino, MAX_WRITE};
+use holdfast_system::clock::unix_ms;
 use std::sync::Arc;
 
 /// A file up to this size is copied within the entry of its truncation, and so keeps its inode.

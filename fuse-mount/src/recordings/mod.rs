@@ -152,7 +152,7 @@ impl Recordings {
     }
 
     fn report_not_kept(&self, path: &[u8], why: impl std::fmt::Display) {
-        let path = holdfast_logging::escape::escape(path);
+        let path = holdfast_system::escape::escape(path);
         warn!(path, %why, "the previous content of a recording was not kept");
         lock(&self.changes).not_kept = Some(format!("{path}: {why}"));
     }

@@ -11,10 +11,10 @@ use crate::requests::seal::is_to_be_sealed;
 use crate::traffic;
 use fuser::{Errno, ReplyEmpty};
 use holdfast_recordings::interrupted::is_exiting;
-use holdfast_replicator::runtime::clock::boottime;
 use holdfast_replicator::write::request::{Failure, Scope};
 use holdfast_storage::meta::class::Close;
 use holdfast_storage::types::Ino;
+use holdfast_system::clock::boottime;
 use std::sync::Arc;
 
 impl<B: Backend> Dispatcher<B> {

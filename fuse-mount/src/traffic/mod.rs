@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use fuser::{Errno, ReplyWrite};
-use holdfast_replicator::runtime::clock::boottime;
 use holdfast_storage::types::Ino;
+use holdfast_system::clock::boottime;
 
 pub use self::waits::waiting_writers;
 use crate::protocol::reply::Refuse;

@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use holdfast_replicator::runtime::clock::boottime;
 use holdfast_storage::types::Ino;
+use holdfast_system::clock::boottime;
 
 const PERIOD: Duration = Duration::from_secs(5);
 /// A thread is reported if it waits for at least this share of its time. Time in the kernel is not measured, so a

@@ -12,10 +12,9 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use holdfast_host::paths;
-use holdfast_logging::escape;
-use holdfast_status::words::{bytes, count};
 use anyhow::{Context as _, bail};
+use holdfast_health::status::words::{bytes, count};
+use holdfast_host::paths;
 use holdfast_storage::apply::Applier;
 use holdfast_storage::data;
 use holdfast_storage::disk::real::RealDisk;
@@ -32,9 +31,10 @@ use holdfast_storage::read_only;
 use holdfast_storage::store::checkpoint;
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{BLOCK, Ino, LogIndex};
+use holdfast_system::escape;
 
-use crate::export::stopped_store::{files_changed_after, lock, redo};
 use crate::Observer;
+use crate::export::stopped_store::{files_changed_after, lock, redo};
 
 /// The directory in the store into which a repair moves the data files that belong to no inode.
 const ASIDE: &str = "set-aside";

@@ -6,12 +6,12 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use holdfast_logging::escape;
-use holdfast_beneath::{Node, RootedPath, TooDeep, Walk, is_too_deep};
 use holdfast_storage::meta::class::{Class, is_call_record};
+use holdfast_system::escape;
+use holdfast_system::safe_path::{Node, RootedPath, TooDeep, Walk, is_too_deep};
 
-use crate::error::{Error, Result};
 use crate::Observer;
+use crate::error::{Error, Result};
 
 /// The extended attribute that has the class.
 pub const CLASS: &str = "holdfast.class";

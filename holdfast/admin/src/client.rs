@@ -8,11 +8,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use holdfast_config::{Config, Node, defaults};
+use holdfast_health::status::procedures::user_agent;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::operator_client::OperatorClient;
 use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest, OrderAnswer, OrderRequest, SwitchoverRequest};
 use holdfast_proto::route::Route;
-use holdfast_status::procedures::user_agent;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
 

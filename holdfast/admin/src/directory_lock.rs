@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 
-use holdfast_beneath::RootedPath;
+use holdfast_system::safe_path::RootedPath;
 use rustix::fs::{FlockOperation, OFlags, flock};
 
 const LOCKS: &str = "/run/holdfast-locks";

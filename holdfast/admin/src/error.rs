@@ -4,9 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use holdfast_logging::escape;
 use holdfast_config::ConfigError;
-
+use holdfast_system::escape;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

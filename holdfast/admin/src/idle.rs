@@ -6,12 +6,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_status::{Key, orders};
-use holdfast_logging::escape::printable;
-use holdfast_status::words::count;
+use holdfast_health::status::view::Cluster;
+use holdfast_health::status::words::count;
+use holdfast_health::status::{Key, orders};
 use holdfast_proto::control::waiting_orders_client::WaitingOrdersClient;
 use holdfast_proto::control::{Order, WaitingOrder};
-use holdfast_status::view::Cluster;
+use holdfast_system::escape::printable;
 use tonic::{Code, Response, Streaming};
 
 use crate::client::Daemon;

@@ -5,14 +5,13 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
-use holdfast_config::preflight::files::find_program;
-use holdfast_logging::escape;
 use anyhow::{Result, anyhow, ensure};
+use holdfast_config::preflight::files::find_program;
 use holdfast_config::{Config, Store, defaults};
 use holdfast_host::preflight::network::connect;
 use holdfast_host::{equipment, files, firewall, run, survey};
 use holdfast_proto::control::SharedFile;
-use holdfast_system::systemctl;
+use holdfast_system::{escape, systemctl};
 
 use crate::client::block_on;
 use crate::doctor::{self, Status};

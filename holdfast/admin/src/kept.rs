@@ -3,15 +3,14 @@
 
 use std::path::Path;
 
-use holdfast_storage::store::KeptRecord;
-use holdfast_status::words;
-use holdfast_monitoring::clock::Clock;
-use holdfast_storage::open::kept::Kept;
 use anyhow::Result;
+use holdfast_health::status::words;
+use holdfast_monitoring::clock::Clock;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::meta::rocks::Rocks;
+use holdfast_storage::open::kept::Kept;
+use holdfast_storage::store::KeptRecord;
 use holdfast_storage::store::identity::Identity;
-
 
 pub(crate) type KeptStore = Kept<RealDisk, Rocks>;
 

@@ -35,5 +35,4 @@ mod runner;
 pub mod timers;
 pub mod unit_check;
 
-
 pub use observer::Observer;

@@ -10,13 +10,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 
-use holdfast_proto::local_files::local_files_client::LocalFilesClient;
-use holdfast_proto::local_files::{Change, Changes, ListRequest, ReadRequest};
 use anyhow::{Result, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_config::link_target;
 use holdfast_host::access;
 use holdfast_host::local_changes::{full_path, relative};
+use holdfast_proto::local_files::local_files_client::LocalFilesClient;
+use holdfast_proto::local_files::{Change, Changes, ListRequest, ReadRequest};
+use holdfast_system::safe_path::RootedPath;
 use rustix::fs::{FileType, OFlags, RenameFlags};
 
 use crate::client::ANSWER_WITHIN;

@@ -4,9 +4,9 @@
 use std::error::Error as _;
 use std::time::Duration;
 
-use holdfast_status::words;
 use anyhow::{Context as _, Result, anyhow};
 use holdfast_config::Config;
+use holdfast_health::status::words;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest, SharedFile};
 use holdfast_proto::recordings::retention_client::RetentionClient;

@@ -4,13 +4,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_status::{Kind, Key};
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::Key;
+use holdfast_health::status::view::Cluster;
 use holdfast_monitoring::clock::Stopwatch;
 use holdfast_proto::UnitState;
-use holdfast_logging::escape::printable;
 use holdfast_proto::control::reach_check::State as Reach;
 use holdfast_proto::control::{AgentReport, Notice, Role, UnitStatus};
-use holdfast_status::view::Cluster;
+use holdfast_system::escape::printable;
 
 use crate::client::Daemon;
 use crate::error::{Error, Result};
@@ -271,7 +272,7 @@ pub(crate) fn service(cluster: &Cluster<'_>) -> State {
 /// node's current term and current run of passes, so that an old result does not count.
 fn witness<'a>(cluster: &Cluster<'a>, active: &AgentReport) -> Option<&'a str> {
     let own = active.reach.as_ref()?;
-    let confirms = |node: &&holdfast_status::view::Node<'a>| {
+    let confirms = |node: &&holdfast_health::status::view::Node<'a>| {
         let reach = node.agent().and_then(|agent| agent.reach.as_ref());
         let reach = reach.filter(|reach| node.reachable && !reach.active && reach.term == own.term);
         reach.into_iter().flat_map(|reach| &reach.checks).any(|check| {

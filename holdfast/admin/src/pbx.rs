@@ -12,13 +12,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_status::{Kind, Key};
-use holdfast_monitoring::clock::Stopwatch;
-use holdfast_catalog::{Finding, Findings};
-use holdfast_proto::UnitState;
 use holdfast_config::Config;
+use holdfast_health::catalog::{Finding, Findings, Kind};
+use holdfast_health::status::Key;
+use holdfast_health::status::view::Cluster;
+use holdfast_monitoring::clock::Stopwatch;
+use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, ClusterStatus, Notice};
-use holdfast_status::view::Cluster;
 
 use crate::client::Daemon;
 use crate::error::{Error, Result};

@@ -5,8 +5,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::time::{Duration, UNIX_EPOCH};
 
-use holdfast_beneath::RootedPath;
 use holdfast_proto::recordings::Attributes;
+use holdfast_system::safe_path::RootedPath;
 use rustix::fs::OFlags;
 
 /// Creates the missing directories above a recording. Their modes are not known, so only its owner may enter them.

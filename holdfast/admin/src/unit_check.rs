@@ -5,14 +5,12 @@
 
 use std::path::Path;
 
-use holdfast_logging::escape;
 use anyhow::{Context, Result, ensure};
 use holdfast_config::{Config, Unit, defaults};
 use holdfast_host::{ANSWER_WITHIN, files};
 use holdfast_proto::control::SharedFile;
-use holdfast_system::{Limit, Program};
+use holdfast_system::{Limit, Program, escape};
 use tempfile::TempDir;
-
 
 /// Copies files that are not installed yet into a temporary directory, so that they can be run. A hardened server runs
 /// no program from /tmp, so that directory is created next to the configuration, where the files will be later.

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_status::Key;
-use holdfast_admin::client::Daemon;
 use anyhow::ensure;
 use clap::Subcommand;
+use holdfast_admin::client::Daemon;
+use holdfast_health::status::Key;
 use holdfast_proto::events::TestRequest;
 use holdfast_proto::events::alerts_client::AlertsClient;
 

@@ -9,13 +9,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use holdfast_admin::client::Daemon;
 use holdfast_admin::error::Result;
-use holdfast_logging::escape::printable;
-use holdfast_status::words::{bytes, count};
-use clap::Args;
+use holdfast_health::status::words::{bytes, count};
 use holdfast_proto::control::check_event::Event;
 use holdfast_proto::control::{CheckDifference, CheckProgress, CheckRequest, CheckVerdict};
+use holdfast_system::escape::printable;
 use serde_json::json;
 
 use crate::local::{Target, block_on};

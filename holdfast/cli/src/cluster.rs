@@ -3,15 +3,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use holdfast_logging::escape::printable;
-use holdfast_status::view::Cluster;
 use anyhow::{Result, anyhow};
 use clap::Subcommand;
 use holdfast_admin::nodes::Nodes;
 use holdfast_admin::procedures::Ended;
 use holdfast_admin::procedures::restart::{NAME, Restart};
 use holdfast_config::{Config, defaults};
+use holdfast_health::status::view::Cluster;
 use holdfast_proto::control::ClusterStatus;
+use holdfast_system::escape::printable;
 
 use crate::idle::WhenIdle;
 use crate::local;
@@ -119,9 +119,9 @@ pub(crate) async fn summarize(config: &Config) -> Result<()> {
 
 /// Prints the problems and the verdict.
 pub(crate) fn show_verdict(status: &ClusterStatus) -> Result<()> {
-    let assessment = holdfast_status::assess(status);
+    let assessment = holdfast_health::status::assess(status);
     for problem in &assessment.problems {
         say(&format!("[{}] {}", problem.id, problem.summary))?;
     }
-    Ok(say(&holdfast_status::headline(status, &assessment))?)
+    Ok(say(&holdfast_health::status::headline(status, &assessment))?)
 }

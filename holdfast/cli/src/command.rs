@@ -9,7 +9,10 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use crate::local::Target;
-use crate::{check, classes, configure, doctor, export, health, import, init, node, operate, recover, scrub, status, switchover, validate};
+use crate::{
+    check, classes, configure, doctor, export, health, import, init, node, operate, recover, scrub, status, switchover,
+    validate,
+};
 
 const HELP: &str = "\
 Examples:

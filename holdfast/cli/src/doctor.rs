@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use holdfast_logging::escape;
-use holdfast_admin::error::Result;
-use holdfast_host::leaving;
 use clap::Args;
 use holdfast_admin::doctor::{Bundle, Node, Status, examine};
+use holdfast_admin::error::Result;
 use holdfast_config::defaults::CONFIG_FILE;
+use holdfast_host::leaving;
+use holdfast_system::escape;
 
 use crate::local::{Target, block_on};
 use crate::output::{complain, print};

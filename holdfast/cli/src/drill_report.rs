@@ -2,11 +2,10 @@
 
 use std::fmt::Write as _;
 
-use holdfast_status::words;
-use holdfast_status::view::phases;
+use holdfast_health::status::view::phases;
+use holdfast_health::status::words;
 use holdfast_proto::failover::DrillResult;
 use serde_json::{Map, Value, json};
-
 
 /// Returns the phases of the failover with their times. The first write is left out, because it depends on the PBX. The
 /// drill's test file, the marker, stands in for it.

@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_admin::client::Daemon;
-use holdfast_monitoring::clock::Clock;
-use holdfast_logging::escape::printable;
-use holdfast_admin::error::{Error, Result};
-use holdfast_monitoring::events::{Event, file, kind, time};
 use clap::Args;
+use holdfast_admin::client::Daemon;
+use holdfast_admin::error::{Error, Result};
 use holdfast_admin::history::Feed;
+use holdfast_monitoring::clock::Clock;
+use holdfast_monitoring::events::{Event, file, kind, time};
+use holdfast_system::escape::printable;
 
 use crate::local::{Target, block_on};
 use crate::output::{self, Reader};

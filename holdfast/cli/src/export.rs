@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use holdfast_logging::escape;
 use anyhow::bail;
+use holdfast_system::escape;
 
 use crate::output::{Terminal, print};
 
@@ -23,7 +23,7 @@ pub fn run(config: &holdfast_config::Config, out: &Path) -> anyhow::Result<()> {
         done.bytes
     ))?;
     if done.problems > 0 {
-        let problems = holdfast_status::words::count(done.problems, "problem");
+        let problems = holdfast_health::status::words::count(done.problems, "problem");
         bail!("the export has {problems}, listed above; another node's store may have the missing data");
     }
     Ok(())

@@ -28,7 +28,7 @@ pub fn status(data: &[u8]) {
         offset_s: 3600,
     };
     assert!(!status::text(&cluster, &clock).is_empty());
-    assert!(holdfast_status::json(&cluster).is_object());
+    assert!(holdfast_health::status::json(&cluster).is_object());
 }
 
 /// Parses the input as the files in the store's directory that record the scrub's position and the last leader.

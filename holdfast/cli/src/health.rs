@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use holdfast_status::Assessment;
-use holdfast_admin::error::Result;
-use holdfast_logging::escape::printable;
 use clap::Args;
+use holdfast_admin::error::Result;
+use holdfast_health::status::Assessment;
+use holdfast_system::escape::printable;
 
 use crate::local::Target;
 use crate::{output, status};
@@ -36,17 +36,23 @@ impl Health {
     pub fn run(self) -> Result<ExitCode> {
         let (code, line) = match status::fetch(&self.target) {
             Ok(status) => {
-                let assessment = holdfast_status::assess(&status);
+                let assessment = holdfast_health::status::assess(&status);
                 let code = match assessment.health {
-                    holdfast_status::Health::Ok => 0,
-                    holdfast_status::Health::Degraded => 1,
-                    holdfast_status::Health::Critical => 2,
+                    holdfast_health::status::Health::Ok => 0,
+                    holdfast_health::status::Health::Degraded => 1,
+                    holdfast_health::status::Health::Critical => 2,
                 };
-                (code, holdfast_status::headline(&status, &assessment) + &details(&assessment))
+                (
+                    code,
+                    holdfast_health::status::headline(&status, &assessment) + &details(&assessment),
+                )
             }
             Err(error) => (
                 UNKNOWN,
-                format!("UNKNOWN: [{}] {error}", holdfast_status::Kind::DaemonUnreachable.id()),
+                format!(
+                    "UNKNOWN: [{}] {error}",
+                    holdfast_health::catalog::Kind::DaemonUnreachable.id()
+                ),
             ),
         };
         // Nagios takes whatever follows a vertical bar for performance data.
@@ -59,7 +65,7 @@ impl Health {
 /// verdict.
 fn details(assessment: &Assessment) -> String {
     let problems = assessment.problems.iter();
-    let mut problems = problems.filter(|problem| problem.severity > holdfast_status::Severity::Info);
+    let mut problems = problems.filter(|problem| problem.severity > holdfast_health::catalog::Severity::Info);
     let Some(worst) = problems.next() else {
         return String::new();
     };

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use holdfast_admin::error::Result;
 use clap::Args;
+use holdfast_admin::error::Result;
 use holdfast_admin::idle;
 use holdfast_admin::idle::Interrupts;
 

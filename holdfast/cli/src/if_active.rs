@@ -8,17 +8,17 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
-use holdfast_logging::escape;
-use holdfast_status::{Key, Kind, procedures};
-use holdfast_host::jobs::Left;
-use holdfast_host::leaving;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
+use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
 use holdfast_config::binds::{Mounts, read_list};
 use holdfast_config::defaults;
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::{Key, procedures};
+use holdfast_host::jobs::Left;
+use holdfast_host::leaving;
 use holdfast_proto::control::{NodeStatus, NodeStatusRequest, Role};
-use holdfast_system::{jobs, mounts};
+use holdfast_system::{escape, jobs, mounts};
 use rustix::fs::statvfs;
 use rustix::process::{Pid, getppid};
 

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use clap::Args;
 use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
 use holdfast_admin::error::{Error, Result};
-use clap::Args;
 use holdfast_proto::control::NodeStatusRequest;
 
 use crate::local::{Target, block_on};

@@ -5,10 +5,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_status::words;
 use holdfast_admin::client::Daemon;
-use holdfast_status::view::Cluster;
 use holdfast_admin::idle::Interrupts;
+use holdfast_health::status::view::Cluster;
+use holdfast_health::status::words;
 
 use crate::output;
 

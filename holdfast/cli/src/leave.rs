@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use holdfast_host::services::ADDRESS;
-use holdfast_status::words;
-use holdfast_host::local_directories::{binds, links};
-use holdfast_logging::escape;
 use anyhow::Result;
 use clap::Args;
 use holdfast_admin::procedures::{Ended, leave};
 use holdfast_config::defaults;
+use holdfast_health::status::words;
 use holdfast_host::leaving::replaced_names;
+use holdfast_host::local_directories::{binds, links};
+use holdfast_host::services::ADDRESS;
+use holdfast_system::escape;
 
 use crate::output::say;
 use crate::procedure::{Flags, Screen, ensure_session_survives};

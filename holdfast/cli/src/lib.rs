@@ -51,7 +51,6 @@ pub mod validate;
 mod wait;
 mod why;
 
-
-pub use follower::follow;
 pub use background::become_worker;
 pub use command::generate;
+pub use follower::follow;

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use holdfast_admin::error::Result;
 use clap::Args;
 pub(crate) use holdfast_admin::client::block_on as run;
+use holdfast_admin::error::Result;
 use holdfast_config::{ConfigError, defaults};
 
 use crate::output;

@@ -5,10 +5,10 @@ mod memory;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use holdfast::{become_worker, follow};
-use holdfast_logging::escape::{printable, printable_arguments};
 use clap::FromArgMatches as _;
 use holdfast::command::{Arguments, groups};
+use holdfast::{become_worker, follow};
+use holdfast_system::escape::{printable, printable_arguments};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 fn main() -> ExitCode {

@@ -11,21 +11,21 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use holdfast_host::old_data::aside;
-use holdfast_logging::escape;
-use holdfast_config::binds::resolve_parent;
-use holdfast_host::local_directories::{binds, links};
-use holdfast_host::{mounts, shell_line};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use holdfast_admin::profile::Profile as Definition;
 use holdfast_admin::migrate::{Data, projects};
 use holdfast_admin::procedures::Ended;
 use holdfast_admin::procedures::migrate::{Migration, NAME, add_directories, convert_links};
+use holdfast_admin::profile::Profile as Definition;
 use holdfast_admin::{import, timers};
+use holdfast_config::binds::resolve_parent;
 use holdfast_config::{ClassRule, Config, Unit, defaults, edit, text};
+use holdfast_host::local_directories::{binds, links};
+use holdfast_host::old_data::aside;
 use holdfast_host::procedures::OLD_MIGRATION_MARKER;
+use holdfast_host::{mounts, shell_line};
 use holdfast_proto::setup::MigrateRequest;
+use holdfast_system::escape;
 use holdfast_system::mounts::Mount;
 
 use self::discovery::{Discovery, Questions};
@@ -423,12 +423,7 @@ impl Migrate {
             !future.units.is_empty(),
             "--units: expected at least one [[unit]] table; got none"
         );
-        for line in self
-            .profile
-            .iter()
-            .filter_map(Definition::note)
-            .flat_map(str::lines)
-        {
+        for line in self.profile.iter().filter_map(Definition::note).flat_map(str::lines) {
             say(&escape::printable(line))?;
         }
         // Offer to take in other Compose projects that use the data. With `--stop` this is skipped, because the
@@ -472,11 +467,7 @@ impl Migrate {
     /// added. The classes that it has already take precedence.
     fn with_classes(&self, config: &Config, discovered: Option<Vec<ClassRule>>) -> Result<(String, Config)> {
         let text = text::read(&config.file)?;
-        let of_profile = self
-            .profile
-            .as_ref()
-            .map(Definition::classes)
-            .unwrap_or_default();
+        let of_profile = self.profile.as_ref().map(Definition::classes).unwrap_or_default();
         // Classes are discovered only for a PBX whose directories are bound. Its profile's take the place of PortSIP's.
         let (text, config) = if discovered.is_some() && !of_profile.is_empty() {
             edit::without_default_classes(config, &text)?

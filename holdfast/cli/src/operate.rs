@@ -13,18 +13,19 @@ pub(crate) mod vip;
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_status::{Kind, Key};
-use holdfast_admin::pbx::{is_working, obstacle_to_start, surveyed_status, wait_until_running, wait_until_stopped};
-use holdfast_logging::escape::printable;
-use holdfast_admin::idle::Interrupts;
-use holdfast_admin::error::{Error, Result};
-use holdfast_admin::client::Daemon;
-use holdfast_status::view::Cluster;
 use clap::{Args, Subcommand};
+use holdfast_admin::client::Daemon;
+use holdfast_admin::error::{Error, Result};
+use holdfast_admin::idle::Interrupts;
 use holdfast_admin::outcome::{State, Waiter};
+use holdfast_admin::pbx::{is_working, obstacle_to_start, surveyed_status, wait_until_running, wait_until_stopped};
 use holdfast_admin::procedures::upgrade;
-use holdfast_placement::{Reason, place};
+use holdfast_health::catalog::Kind;
+use holdfast_health::placement::{Reason, place};
+use holdfast_health::status::Key;
+use holdfast_health::status::view::Cluster;
 use holdfast_proto::control::{AgentReport, ClusterStatus, NodeStatus, Notice, OrderRequest, Orders, Role};
+use holdfast_system::escape::printable;
 
 use crate::idle::WhenIdle;
 use crate::interruption;
@@ -278,7 +279,7 @@ pub fn clear(target: &Target) -> Result<()> {
     block_on(give(target, &[(Key::Clear, true)]))?;
     // Clearing accepts these problems for good. Name them, because the operator may have run the command for another
     // reason.
-    for problem in holdfast_status::assess(&status).problems {
+    for problem in holdfast_health::status::assess(&status).problems {
         if [Kind::PortMissing, Kind::ServerDiffers, Kind::VipRoutesDiffer]
             .iter()
             .any(|kind| problem.id == *kind)

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_admin::error::Result;
 use clap::Args;
+use holdfast_admin::error::Result;
 use holdfast_admin::outcome::wait_for_takeover;
 
 use crate::output::say;

@@ -6,16 +6,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use holdfast_admin::idle::Interrupts;
-use holdfast_logging::escape::printable;
-use holdfast_admin::client::Daemon;
-use holdfast_status::view::Cluster;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use holdfast_admin::Observer;
+use holdfast_admin::client::Daemon;
+use holdfast_admin::idle::Interrupts;
 use holdfast_admin::procedures::{self, Console, Context};
 use holdfast_config::defaults;
+use holdfast_health::status::view::Cluster;
 use holdfast_proto::failover::DrillResult;
+use holdfast_system::escape::printable;
 
 use crate::local::{self, Target, block_on};
 use crate::output::{Terminal, complain, say};

@@ -5,9 +5,9 @@
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
-use holdfast_admin::error::Error;
-use holdfast_logging::escape::printable;
 use anyhow::{Context as _, Result, ensure};
+use holdfast_admin::error::Error;
+use holdfast_system::escape::printable;
 
 use crate::background::detached;
 use crate::output::complain;

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use holdfast_admin::recover::{Dialogue, Recovery};
 use anyhow::Result;
 use clap::Args;
+use holdfast_admin::recover::{Dialogue, Recovery};
 
 use crate::output::{Terminal, complain, print};
 use crate::question;

@@ -4,15 +4,15 @@
 //! There are two separate confirmations. One is for the period `archive.keep_for`, after which a recording is deleted
 //! everywhere. The other is for the rules that delete local files and kept versions (`DeletionRules`).
 
-use holdfast_recordings::DeletionRules;
-use holdfast_status::{Key, words};
-use holdfast_admin::client::Daemon;
-use holdfast_status::view::Cluster;
 use anyhow::{Result, ensure};
 use clap::Args;
+use holdfast_admin::client::Daemon;
 use holdfast_admin::nodes::Nodes;
 use holdfast_config::Config;
+use holdfast_health::status::view::Cluster;
+use holdfast_health::status::{Key, words};
 use holdfast_proto::recordings::{ReviewRequest, Reviewed};
+use holdfast_recordings::DeletionRules;
 
 use crate::local::{self, Target};
 use crate::output::say;

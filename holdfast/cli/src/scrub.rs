@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use holdfast_admin::client::Daemon;
 use holdfast_admin::error::Result;
-use holdfast_logging::escape::printable;
-use holdfast_status::words::{bytes, count};
-use clap::Args;
+use holdfast_health::status::words::{bytes, count};
 use holdfast_proto::control::{Scrub as State, ScrubRequest};
+use holdfast_system::escape::printable;
 
 use crate::local::{Target, block_on};
 use crate::{output, progress};

@@ -1,9 +1,9 @@
 //! `holdfast switchover`: asks for a planned change of the active node and shows its steps.
 
-use holdfast_admin::idle::Interrupts;
-use holdfast_admin::error::Result;
-use holdfast_admin::client::Daemon;
 use clap::Args;
+use holdfast_admin::client::Daemon;
+use holdfast_admin::error::Result;
+use holdfast_admin::idle::Interrupts;
 use holdfast_proto::control::SwitchoverRequest;
 
 use crate::idle::WhenIdle;

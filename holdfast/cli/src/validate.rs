@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use holdfast_host::{preflight, exposure};
 use holdfast_admin::error::Result;
-use holdfast_logging::escape;
-use holdfast_status::words::count;
 use holdfast_config::tls_files::first_end;
 use holdfast_config::{Config, Review, Severity};
+use holdfast_health::status::words::count;
+use holdfast_host::{exposure, preflight};
+use holdfast_system::escape;
 
 use crate::output;
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use holdfast_status::Health;
-use holdfast_admin::error::Result;
-use holdfast_status::view::Cluster;
 use clap::Args;
+use holdfast_admin::error::Result;
 use holdfast_admin::outcome::{State, Waiter, readiness};
+use holdfast_health::status::Health;
+use holdfast_health::status::view::Cluster;
 
 use crate::local::{Target, block_on};
 use crate::outcome::parse_timeout;
@@ -42,8 +42,8 @@ impl Wait {
 }
 
 fn health(cluster: &Cluster<'_>) -> State {
-    let assessment = holdfast_status::assess(cluster.status);
-    let headline = holdfast_status::headline(cluster.status, &assessment);
+    let assessment = holdfast_health::status::assess(cluster.status);
+    let headline = holdfast_health::status::headline(cluster.status, &assessment);
     match assessment.health {
         Health::Ok => State::Good(headline),
         Health::Degraded | Health::Critical => State::Stalled(headline),

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use holdfast_admin::client::Daemon;
-use holdfast_logging::escape::printable;
-use holdfast_status::why::Explanation;
-use holdfast_status::view::Cluster;
-use holdfast_monitoring::events::{Event, time};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args;
+use holdfast_admin::client::Daemon;
 use holdfast_admin::history::Feed;
+use holdfast_health::status::view::Cluster;
+use holdfast_health::status::why::Explanation;
+use holdfast_monitoring::events::{Event, time};
+use holdfast_system::escape::printable;
 
 use crate::local::{Target, block_on};
 use crate::output;

@@ -4,8 +4,8 @@ pub(crate) mod call_records;
 
 use crate::live::class_rules;
 use crate::local::LocalNode;
-use holdfast_host::paths::path;
 use bytes::Bytes;
+use holdfast_host::paths::path;
 use holdfast_proto::control::{Classes, ConfiguredClass, GivenClass};
 use holdfast_storage::RealStore;
 use holdfast_storage::meta::class::Class;
@@ -39,7 +39,7 @@ pub(crate) fn list(local: &LocalNode) -> Result<Classes, ReadError> {
             Err(error) => return Err(error),
         };
         configured.push(ConfiguredClass {
-            path: holdfast_logging::escape::path(&rule.path),
+            path: holdfast_system::escape::path(&rule.path),
             class: rule.class.clone(),
             is: actual_class,
         });

@@ -1,8 +1,8 @@
 //! The parts of the status that need no replica, which a node also reports during its resync.
 
 use holdfast_config::{Config, summary};
+use holdfast_health::status::leadership;
 use holdfast_proto::control::{ClusterStatus, PeerView};
-use holdfast_status::leadership;
 
 pub(crate) fn cluster_status(config: &Config, nodes: Vec<PeerView>) -> ClusterStatus {
     let active = leadership::active(&nodes);

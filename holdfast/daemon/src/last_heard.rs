@@ -3,7 +3,7 @@
 use crate::local::LocalNode;
 use holdfast_host::last_heard::LastHeard;
 use holdfast_monitoring::cadence::next_turn;
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_system::clock::unix_ms;
 use std::sync::Arc;
 use std::time::Duration;
 

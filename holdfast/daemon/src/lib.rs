@@ -54,11 +54,9 @@ mod timeline;
 mod waiting;
 mod wiring;
 
-pub use invitation::token_name;
 pub use invitation::Invitation;
+pub use invitation::token_name;
 
-
-use holdfast_replicator::runtime::{lock_code, lock_stack};
 use anyhow::Context as _;
 use holdfast_config::Config;
 use holdfast_monitoring::Monitor;
@@ -66,12 +64,13 @@ use holdfast_replicator::Replica;
 use holdfast_replicator::error::ReplicaError;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::resync::OldState;
-use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_replicator::runtime::net::PROTOCOL;
 use holdfast_replicator::runtime::resync::Receiver;
+use holdfast_replicator::runtime::{lock_code, lock_stack};
 use holdfast_storage::RealStore;
 use holdfast_storage::error::chain;
 use holdfast_storage::meta::Meta as _;
+use holdfast_system::clock::boottime_ms;
 use live::Live;
 use options::options;
 use resync::{Outcome, Start};
@@ -100,7 +99,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
 /// Runs the daemon like `run`, but announces `protocol` as its version of the replication protocol. Tests use this to
 /// imitate a node of another release.
 pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
-    let _log = holdfast_logging::init(LOG_FILTER).context("starting the log")?;
+    let _log = holdfast_system::logging::init(LOG_FILTER).context("starting the log")?;
     tracing::info!(
         cluster = config.cluster.name,
         node = config.cluster.nodes[config.this].name,

@@ -7,22 +7,22 @@
 //! The *membership* is the nodes' addresses, ports and `removed` flags, together with a revision. A node *adopts* a
 //! peer's newer membership by writing it into its own file.
 
-use holdfast_replicator::runtime::net::RetiredKeys;
-use holdfast_monitoring::cadence::next_turn;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use holdfast_config::tls_files::{End, first_end};
 use holdfast_config::{Cluster, Config, Node, edit, settings, text};
 use holdfast_fuse_mount::{ClassRule, SharedClasses};
 use holdfast_host::{files, profiles};
+use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::control::{Member, Members};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::membership::{self, Adoption, MembershipError};
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_replicator::runtime::net::RetiredKeys;
 use holdfast_replicator::runtime::net::reach::Reach;
 use holdfast_replicator::runtime::net::tls::Tls;
 use holdfast_replicator::runtime::register_file;
 use holdfast_storage::meta::class::Class;
+use holdfast_system::clock::unix_ms;
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt as _;
@@ -323,7 +323,7 @@ impl Live {
 
     fn restrict_files(&self) {
         for (file, result) in files::private::restrict(&self.current().config.file) {
-            let file = holdfast_logging::escape::path(file);
+            let file = holdfast_system::escape::path(file);
             match result {
                 Ok(()) => tracing::info!(file, "closed the file to other users, because it can hold a password"),
                 // This recurs every second on a read-only file system.

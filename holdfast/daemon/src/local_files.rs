@@ -6,16 +6,17 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use holdfast_proto::local_files::local_files_server::LocalFiles;
-use holdfast_status::{Kind, words};
-use holdfast_logging::escape;
-use holdfast_proto::local_files::{Changes, ListRequest, ReadRequest};
-use holdfast_monitoring::cadence::next_turn;
-use holdfast_host::local_directories::binds;
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::words;
 use holdfast_host::local_changes::{LocalDirectory, ReplicatedDigests, full_path, is_watched, read_replicated};
+use holdfast_host::local_directories::binds;
+use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::control::Notice;
+use holdfast_proto::local_files::local_files_server::LocalFiles;
+use holdfast_proto::local_files::{Changes, ListRequest, ReadRequest};
 use holdfast_proto::software::{Chunk, Done};
-use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_system::clock::boottime_ms;
+use holdfast_system::escape;
 use tonic::{Request, Response, Status};
 
 use crate::local::LocalNode;

@@ -6,7 +6,6 @@ use crate::orders::Register;
 use crate::peers::Peers;
 use crate::peers::within;
 use crate::sync::blocking;
-use holdfast_replicator::register::{keys, Environment as _};
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::places_server::Places;
@@ -15,7 +14,8 @@ use holdfast_proto::control::{
 };
 use holdfast_replicator::NodeId;
 use holdfast_replicator::membership::{self, ChangeRefusal, Spread};
-use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_replicator::register::{Environment as _, keys};
+use holdfast_system::clock::boottime_ms;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};

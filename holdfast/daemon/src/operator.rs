@@ -4,12 +4,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use holdfast_status::{Key, Owner, Record, leaving_node, Kind, procedures};
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::{Key, Owner, Record, leaving_node, procedures};
 use holdfast_proto::control::operator_server::Operator;
 use holdfast_proto::control::{Order, OrderAnswer, OrderRequest, Orders};
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::register::{self, Environment as _, WriteError};
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_system::clock::unix_ms;
 use tonic::{Request, Response, Status};
 
 use crate::local::LocalNode;
@@ -266,7 +267,7 @@ impl OperatorService {
             changes.by_key.insert(key, order);
         }
         let mut next = self.register.current();
-        holdfast_status::orders::merge(&mut next, &changes);
+        holdfast_health::status::orders::merge(&mut next, &changes);
         let is_drained = |node: &String| Key::Drain(node).in_force(&next).is_some();
         if drains && self.local.servers().iter().all(is_drained) {
             let why = "every other node is drained already or cannot serve. Undrain one first, or use `holdfast pbx stop`. Nothing was changed";

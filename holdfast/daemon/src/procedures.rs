@@ -11,16 +11,16 @@ use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_status::{End, Key, Pair};
-use holdfast_monitoring::cadence::next_turn;
-use holdfast_logging::escape;
-use holdfast_host::restore_marker::RESTORE;
+use holdfast_health::status::procedures::{self, Progress};
+use holdfast_health::status::{End, Key, Pair};
 use holdfast_host::procedures::{Files, OLD_MIGRATION_MARKER, Request};
+use holdfast_host::restore_marker::RESTORE;
 use holdfast_monitoring::Monitor;
+use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::control::{Order, Orders};
 use holdfast_replicator::register;
-use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
-use holdfast_status::procedures::{self, Progress};
+use holdfast_system::clock::{boottime_ms, unix_ms};
+use holdfast_system::escape;
 
 use crate::local::LocalNode;
 use crate::orders::Register;

@@ -5,8 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_replicator::runtime::net::key_fingerprint;
-use holdfast_replicator::register::{keys, Environment as _};
 use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::control::NodeStatus;
 use holdfast_proto::recovery::founding_server::Founding;
@@ -14,10 +12,12 @@ use holdfast_proto::recovery::moves_client::MovesClient;
 use holdfast_proto::recovery::moves_server::Moves;
 use holdfast_proto::recovery::{ConfirmRequest, Done};
 use holdfast_replicator::integrity::Trust;
-use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_replicator::register::{Environment as _, keys};
 use holdfast_replicator::runtime::member_file;
+use holdfast_replicator::runtime::net::key_fingerprint;
 use holdfast_replicator::runtime::net::tls::node_name;
 use holdfast_storage::error::chain;
+use holdfast_system::clock::boottime_ms;
 use tonic::{Request, Response, Status};
 
 use crate::local::LocalNode;

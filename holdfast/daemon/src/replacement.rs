@@ -4,13 +4,13 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::joining::joining_server::Joining;
 use holdfast_proto::joining::{Credentials, RedeemRequest};
-use holdfast_replicator::register::{keys, Environment as _};
-use holdfast_monitoring::cadence::next_turn;
+use holdfast_replicator::register::{Environment as _, keys};
 use holdfast_replicator::runtime::net::key_fingerprint;
-use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::runtime::net::tls::node_name;
+use holdfast_system::clock::unix_ms;
 use tonic::{Request, Response, Status};
 
 use crate::invitation::{self, Claim, Invitation, Refusal};

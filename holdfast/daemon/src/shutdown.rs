@@ -8,8 +8,8 @@
 
 use std::time::Duration;
 
+use holdfast_health::status::view::is_up;
 use holdfast_proto::control::NodeStatus;
-use holdfast_status::view::is_up;
 use tokio::time::{Instant, sleep};
 
 use crate::notify;

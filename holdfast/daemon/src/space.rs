@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use holdfast_monitoring::cadence::next_turn;
 use holdfast_config::Config;
+use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::control::Notice;
-use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_replicator::write::space::{Floors, Shortage};
+use holdfast_system::clock::boottime_ms;
 
 use crate::local::LocalNode;
 use crate::sync::lock;

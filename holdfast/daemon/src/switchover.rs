@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_status::{Key, software};
-use holdfast_placement::{Facts, Finding, Findings, Node, Reason, Switchover, place};
+use holdfast_health::catalog::{Finding, Findings};
+use holdfast_health::placement::{Facts, Node, Reason, Switchover, place};
+use holdfast_health::status::{Key, software};
 use holdfast_proto::control::{NodeStatus, SwitchoverEvent, SwitchoverRequest};
 use holdfast_replicator::node::SwitchoverError;
-use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_system::clock::boottime_ms;
 use tokio::sync::mpsc;
 use tonic::Status;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use holdfast_status::Key;
+use holdfast_health::status::Key;
 use holdfast_proto::control::waiting_orders_server::WaitingOrders;
 use holdfast_proto::control::{Order, Orders, WaitingOrder};
 use holdfast_replicator::register::{self, Environment as _};

@@ -3,8 +3,8 @@
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 
-use holdfast_beneath::RootedPath;
 use holdfast_proto::software::Access;
+use holdfast_system::safe_path::RootedPath;
 
 pub(crate) const ACL: &str = "system.posix_acl_access";
 /// The tag of the ACL's entry for the file's own group.
@@ -55,7 +55,7 @@ pub fn prepare_parents(copy: &RootedPath, parents: &[Access]) -> io::Result<()> 
     {
         Some((open, _)) if is_public(&of_parents(copy)?) => Err(io::Error::other(format!(
             "every user may enter {}, unlike on the node with the original. Close it with `chmod o-rx`",
-            holdfast_logging::escape::path(open.path())
+            holdfast_system::escape::path(open.path())
         ))),
         _ => Ok(()),
     }

@@ -3,12 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::preflight::files::find_program;
 use holdfast_proto::setup::backup_settings::Stage;
 use holdfast_proto::setup::{BackupSettings, BackupsSetUp};
-use holdfast_system::{Limit, Program, systemctl};
+use holdfast_system::{Limit, Program, escape, systemctl};
 
 use crate::files::SYSTEMD;
 use crate::services::write_file;

@@ -10,12 +10,11 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Component, Path, PathBuf};
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, ConfigError};
 use holdfast_proto::software::{Access, Entry, Files, Tree, Written};
-use holdfast_system::{links, readers};
+use holdfast_system::safe_path::RootedPath;
+use holdfast_system::{escape, links, readers};
 use rustix::fs::{FileType, OFlags, RenameFlags};
 
 use crate::{access, run};

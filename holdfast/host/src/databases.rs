@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use holdfast_logging::escape;
 use holdfast_config::Config;
+use holdfast_system::escape;
 use holdfast_system::processes::Process;
 
 use crate::local_directories::list;

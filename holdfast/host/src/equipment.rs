@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use holdfast_status::words;
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
-use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, Unit, UnitControl};
+use holdfast_health::status::words;
 use holdfast_proto::setup::Equipment;
 use holdfast_proto::software::Tree;
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 
 use crate::files::entries;
 use crate::firewall::{self, Firewall};

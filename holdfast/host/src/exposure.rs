@@ -6,11 +6,11 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use holdfast_status::words;
-use holdfast_logging::escape;
 use holdfast_config::preflight::{self, Checked};
 use holdfast_config::{Config, Review, UnitControl};
+use holdfast_health::status::words;
 use holdfast_system::accounts::Account;
+use holdfast_system::escape;
 
 use crate::{SETTINGS_FILE, files};
 

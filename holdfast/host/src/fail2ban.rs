@@ -14,12 +14,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use holdfast_status::words;
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, Vip, atomic_file};
-use holdfast_system::systemctl;
+use holdfast_health::status::words;
+use holdfast_system::safe_path::RootedPath;
+use holdfast_system::{escape, systemctl};
 
 use crate::files::entries;
 use crate::{is_in_servers_network, mounts, output, shares_network};

@@ -8,12 +8,12 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_config::monitoring::WEB_TOKEN;
 use holdfast_config::{Config, ConfigError, atomic_file, defaults, edit, text};
 use holdfast_proto::control::{Configuration, SharedFile};
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 
 use crate::SETTINGS_FILE;
 use crate::profiles::RECORD_FILE;

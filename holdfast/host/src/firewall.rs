@@ -8,11 +8,11 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use holdfast_status::words;
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
 use holdfast_config::preflight::files::find_program;
 use holdfast_config::{Config, atomic_file, same_network};
+use holdfast_health::status::words;
+use holdfast_system::escape;
 
 use crate::preflight::network::interfaces;
 use crate::{ENROLMENT_PORT, is_in_servers_network, output, run};

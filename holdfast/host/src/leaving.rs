@@ -6,19 +6,18 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Config, Vip};
 use holdfast_fuse_mount::{occupant, unseal};
-use holdfast_system::systemctl;
+use holdfast_system::safe_path::RootedPath;
+use holdfast_system::{escape, systemctl};
 use rustix::fs::RenameFlags;
 
 use crate::equipment::PASSWORD_FILES;
 use crate::jobs::Left;
-use crate::old_data::{aside, is_occupied};
 use crate::local_directories::{binds, links};
+use crate::old_data::{aside, is_occupied};
 use crate::preflight::network::{find_vip_interface, interfaces};
 use crate::{firewall, is_in_servers_network, local_directories, services};
 

@@ -30,7 +30,6 @@ pub mod restore_marker;
 pub mod services;
 pub mod survey;
 
-
 use std::path::Path;
 use std::time::Duration;
 
@@ -43,7 +42,6 @@ pub const RESTORE_MARKER: &str = "trusted.holdfast.restore";
 
 /// `holdfast setup` waits for the other servers on this port.
 pub const ENROLMENT_PORT: u16 = 7403;
-
 
 /// Returns true if this process is in the server's main network namespace. The server's network files and services do
 /// not apply in any other namespace.

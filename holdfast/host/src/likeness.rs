@@ -5,14 +5,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::{fs, io};
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
 use holdfast_config::{Compose, Unit, UnitControl};
+use holdfast_health::status::requirements::differing_account;
 use holdfast_proto::control::Account;
 use holdfast_proto::setup::Image;
-use holdfast_status::requirements::differing_account;
-use holdfast_system::accounts;
 use holdfast_system::docker::ImageContent;
+use holdfast_system::{accounts, escape};
 
 use crate::output;
 
@@ -41,7 +40,7 @@ pub fn owners(directories: &[PathBuf]) -> Result<Vec<Account>> {
                     .filter(|(id, _)| *id != 0 && (is_top || *id < FIRST_PERSON)),
             );
             // This is only a sample, so it need not report what is too deep.
-            if meta.is_dir() && !holdfast_beneath::is_too_deep(&path) {
+            if meta.is_dir() && !holdfast_system::safe_path::is_too_deep(&path) {
                 for entry in fs::read_dir(&path)?.take(left.min(PER_DIRECTORY)) {
                     pending.push_back(entry?.path());
                     left -= 1;

@@ -9,15 +9,14 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use holdfast_status::words;
-use holdfast_logging::escape;
 use anyhow::{Result, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_config::Unit;
 use holdfast_config::preflight::files::is_linked;
 use holdfast_fuse_mount::{Occupant, occupant};
+use holdfast_health::status::words;
 use holdfast_proto::control::SharedFile;
-use holdfast_system::{Limit, Program};
+use holdfast_system::safe_path::RootedPath;
+use holdfast_system::{Limit, Program, escape};
 use rustix::fs::RenameFlags;
 
 use crate::old_data::{aside, is_vacated, move_aside};

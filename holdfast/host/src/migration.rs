@@ -11,13 +11,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, Unit, UnitControl, edit, link_target, preflight, text};
 use holdfast_fuse_mount::occupant;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_proto::software::ImageRequest;
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 
 use super::{files, likeness, local_directories, mounts, profiles, services};
 use crate::local_directories::{binds, links};

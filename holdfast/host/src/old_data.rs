@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_fuse_mount::{Occupant, occupant};
+use holdfast_system::safe_path::RootedPath;
 use rustix::fs::RenameFlags;
 use rustix::mount::{UnmountFlags, mount_bind_recursive, unmount};
 
@@ -50,7 +50,7 @@ pub(crate) fn set_aside(directory: &Path) -> Result<()> {
         ensure!(
             point.create_directory()?,
             "{} exists already",
-            holdfast_logging::escape::path(&kept)
+            holdfast_system::escape::path(&kept)
         );
         mount_bind_recursive(volume.path_for_child(), point.to_root()?.path_for_child())?;
         unmount(volume.path(), UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;

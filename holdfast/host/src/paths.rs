@@ -1,14 +1,14 @@
-//! Finds a path that leads to an inode. Every path is returned [escaped](holdfast_logging::escape), ready to be shown.
+//! Finds a path that leads to an inode. Every path is returned [escaped](holdfast_system::escape), ready to be shown.
 
-use holdfast_logging::escape::escape;
 use bytes::Bytes;
-use holdfast_beneath::is_too_deep;
 use holdfast_storage::RealStore;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::plan::op::Refusal;
 use holdfast_storage::store::{ReadError, Store};
 use holdfast_storage::types::Ino;
+use holdfast_system::escape::escape;
+use holdfast_system::safe_path::is_too_deep;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;

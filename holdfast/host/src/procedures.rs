@@ -9,9 +9,9 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use holdfast_status::End;
 use holdfast_config::atomic_file;
-use holdfast_status::procedures::Progress;
+use holdfast_health::status::End;
+use holdfast_health::status::procedures::Progress;
 use rustix::fs::{FlockOperation, flock};
 
 /// Release 5a04c3b keeps this file next to the configuration during a migration. It lists the directories that are

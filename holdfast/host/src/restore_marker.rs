@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use holdfast_status::End;
+use holdfast_health::status::End;
 use holdfast_proto::control::Orders;
 use serde::{Deserialize, Serialize};
 

@@ -8,11 +8,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, Result};
 use holdfast_config::service_files::{self, ServiceFile};
 use holdfast_config::{Unit, UnitControl, atomic_file};
-use holdfast_logging::escape;
-use anyhow::{Context as _, Result};
-use holdfast_system::systemctl;
+use holdfast_system::{escape, systemctl};
 
 use crate::files::SYSTEMD;
 

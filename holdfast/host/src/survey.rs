@@ -4,11 +4,11 @@
 
 use std::net::IpAddr;
 
-use holdfast_logging::escape;
 use anyhow::Result;
 use holdfast_config::{Config, Vip};
+use holdfast_health::catalog::Kind;
 use holdfast_proto::control::Notice;
-use holdfast_status::Kind;
+use holdfast_system::escape;
 
 use crate::fail2ban::{Fail2ban, Jails};
 use crate::preflight::network::interfaces;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
+use holdfast_system::clock::{boottime_ms, unix_ms};
 use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use holdfast_proto::events::{ReadRequest, ReadResponse};
-use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_system::clock::boottime_ms;
 
 use crate::monitor::{Monitor, Peer};
 use crate::{targets, traffic};

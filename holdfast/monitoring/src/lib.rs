@@ -30,7 +30,6 @@ pub use monitor::Monitor;
 use panics::restarting;
 use targets::Target;
 
-
 /// Loads the history and starts the threads.
 pub fn start(config: &Config) -> anyhow::Result<Arc<Monitor>> {
     let monitor = Arc::new(Monitor::open(config));

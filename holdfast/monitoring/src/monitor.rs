@@ -8,10 +8,14 @@ use std::time::Duration;
 use holdfast_config::monitoring::{self, Monitoring};
 use holdfast_config::redact::Redactor;
 use holdfast_config::{Config, Vip};
+use holdfast_health::catalog::Severity;
+use holdfast_health::status as report;
+use holdfast_health::status::Assessment;
 use holdfast_proto::control::{ClusterStatus, NodeStatus, Notice};
 use holdfast_proto::events::Record;
 use holdfast_proto::events::Subscription;
-use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
+use holdfast_system::clock::{boottime_ms, unix_ms};
+use holdfast_system::escape::printable;
 use tokio::sync::{Notify, watch};
 
 use crate::cadence::next_turn;
@@ -20,8 +24,6 @@ use crate::events::{Draft, Event, file, kind};
 use crate::roles::Roles;
 use crate::targets::{self, Target};
 use crate::traffic;
-use holdfast_logging::escape::printable;
-use holdfast_status::{self as report, Assessment, Severity};
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 /// A status that is older than this is neither served nor acted on.

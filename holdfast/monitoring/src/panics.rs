@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_system::clock::boottime_ms;
 
 /// A panic is survived only on threads whose names begin like this.
 const SIDE_THREADS: [&str; 2] = ["hf-control", "hf-side"];
@@ -37,7 +37,7 @@ pub fn install_hook() {
 }
 
 fn abort() -> ! {
-    holdfast_logging::flush();
+    holdfast_system::logging::flush();
     std::process::abort()
 }
 

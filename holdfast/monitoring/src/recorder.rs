@@ -5,8 +5,9 @@
 
 use std::sync::atomic::Ordering;
 
-use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
-use holdfast_status::{Health, Severity};
+use holdfast_health::catalog::Severity;
+use holdfast_health::status::Health;
+use holdfast_system::clock::{boottime_ms, unix_ms};
 
 use crate::alerts::incidents;
 use crate::duty::{self, Duty};

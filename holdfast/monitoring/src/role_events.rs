@@ -9,14 +9,14 @@ use crate::events::{Draft, kind};
 use crate::memory_pressure::MemoryPressure;
 use crate::monitor::Monitor;
 use holdfast_config::Config;
+use holdfast_health::catalog::Severity;
+use holdfast_health::status::view::phases;
+use holdfast_health::status::{failover_json, words};
 use holdfast_proto::control::Failover;
 use holdfast_replicator::Handle;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::{self, View};
 use holdfast_replicator::raft::released::FAILBACK;
-use holdfast_status::view::phases;
-use holdfast_status::words;
-use holdfast_status::{Severity, failover_json};
 
 /// A promotion's event is provisional, which delays its alert, until the VIP and the PBX are up, but at most for this
 /// long after the mount. Phases that end later still reach the history.

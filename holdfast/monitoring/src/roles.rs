@@ -14,10 +14,9 @@ use holdfast_proto::events::Handover;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::{self, View};
 use holdfast_replicator::raft::released::{DRAINED, FAILBACK, PLANNED};
-use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_system::clock::{boottime_ms, unix_ms};
 
 use holdfast_config::Config;
-use holdfast_replicator::runtime::clock::unix_ms;
 
 const TERMS_KEPT: usize = 64;
 

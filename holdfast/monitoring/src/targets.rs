@@ -3,8 +3,8 @@
 use std::sync::atomic::AtomicU64;
 
 use holdfast_config::monitoring::{Alerts, MinSeverity};
+use holdfast_health::catalog::Severity;
 use holdfast_proto::events::Subscription;
-use holdfast_status::Severity;
 
 const MORE_NAMES: [&str; Alerts::MORE_WEBHOOKS_MAX] = ["webhook-2", "webhook-3", "webhook-4"];
 

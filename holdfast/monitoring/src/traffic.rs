@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use holdfast_fuse_mount::traffic::{self, BOUNDS_US};
 use holdfast_proto::events::Traffic;
-use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_system::clock::boottime_ms;
 use serde::Serialize;
 
 const STEP_MS: u64 = 2000;

@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_proto::backups::{CarriedHold, CarriedList, CarriedTime};
 use bytes::Bytes;
+use holdfast_proto::backups::{CarriedHold, CarriedList, CarriedTime};
 use holdfast_proto::recordings::{ArchivedCopy, Attributes, LegalHold};
 use prost::Message;
 

@@ -7,8 +7,8 @@
 //!    clock that is ahead now, nor one that was behind when it gave the date, deletes anything early.
 //! 3. Time that no node has counted looks like a step forwards. It delays a deletion, by the period at most.
 
-use holdfast_proto::backups::{ClockHistory, ClockSpan};
 use bytes::Bytes;
+use holdfast_proto::backups::{ClockHistory, ClockSpan};
 use prost::Message as _;
 
 use crate::catalog::put;

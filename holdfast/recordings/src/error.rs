@@ -44,7 +44,7 @@ pub enum Error {
     )]
     TooSparse,
     #[error(transparent)]
-    TooDeep(holdfast_beneath::TooDeep),
+    TooDeep(holdfast_system::safe_path::TooDeep),
     #[error("it has changed meanwhile")]
     Changed,
     #[error("it is open for writing; run the command again when the call has ended")]

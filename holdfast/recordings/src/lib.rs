@@ -70,12 +70,11 @@ mod volume;
 pub mod watch;
 pub mod wav;
 
-pub use rules::DeletionRules;
 pub use error::{Error, Result};
 pub use names::{hex, is_within};
+pub use rules::DeletionRules;
 pub use store::Store;
 pub use volume::{Change, Directory, File, RecordingId, Version, Volume, holds_recordings};
-
 
 /// The BLAKE3 hash of a content.
 pub type Hash = [u8; 32];

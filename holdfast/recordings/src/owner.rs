@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use holdfast_logging::escape::printable;
+use holdfast_system::escape::printable;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::{Archive, holds, owner_key};

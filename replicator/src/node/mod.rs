@@ -45,9 +45,6 @@ pub(crate) mod tests;
 mod tick;
 pub mod worker;
 
-pub use service::Period;
-pub use relation::Relation;
-pub use lineage_files::record_confirmation;
 pub use active::agent::AgentFacts;
 pub use active::drill::DrillError;
 pub use active::switchover;
@@ -58,12 +55,15 @@ pub use event::{Action, Actions, Command, Event, FEATURES, Handshake, Observatio
 pub use history::founding::FoundingError;
 pub use history::{lineage, store_ids};
 pub(crate) use history::{lineage_files, relation, service, span};
+pub use lineage_files::record_confirmation;
 pub use recipient::{Recipient, ReplyTo};
+pub use relation::Relation;
 pub(crate) use requests::checks;
 pub use requests::checks::CheckError;
 #[cfg(any(test, fuzzing))]
 pub(crate) use requests::checks::decode_result;
 pub use requests::direct_write::DirectWrite;
+pub use service::Period;
 pub use shared::Shared;
 pub use start::Started;
 pub use status::{dropped, lag, last_changed, view};

@@ -45,7 +45,7 @@ use crate::raft::memory_log::{MemoryLog, OldEntries, Wanted};
 use crate::raft::unclean_start::{Forgetful, Permission, Position};
 use crate::raft::wire::PeerMessage;
 use bytes::Bytes;
-use holdfast_placement::Findings;
+use holdfast_health::catalog::Findings;
 use holdfast_proto::history::{Span, Stage};
 use holdfast_proto::stream;
 use holdfast_storage::apply::Committed;

@@ -5,8 +5,8 @@
 //! next attempt. The only reads on the loop are those for redo, which applies the entries after the checkpoint again
 //! after a start.
 
-use holdfast_storage::error::LogError;
 use holdfast_storage::disk::resources::is_shortage;
+use holdfast_storage::error::LogError;
 use holdfast_storage::log::effects;
 use holdfast_storage::log::{HardState, LogEntry};
 use holdfast_storage::types::{LogIndex, Term};

@@ -1,10 +1,10 @@
 //! Translates between findings and the flags and sentences that earlier releases send and expect.
 //!
-//! A *finding* is one fault or drawback of a node (see `holdfast_placement`). Earlier releases know no findings. They
+//! A *finding* is one fault or drawback of a node (see `holdfast_health::placement`). Earlier releases know no findings. They
 //! describe a node with four flags in its state message, and give the reason for a handover as a sentence.
 
-use holdfast_catalog::Rule;
-use holdfast_placement::{Finding, Findings, Grade, Reason};
+use holdfast_health::catalog::{Finding, Findings, Grade, Rule};
+use holdfast_health::placement::Reason;
 use holdfast_proto::stream::NodeState;
 
 // Nodes of other releases compare these values with the reason in a handover message. Do not reword them.

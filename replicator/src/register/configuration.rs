@@ -114,7 +114,7 @@ pub fn id(copy: &Orders) -> u64 {
 
 /// Returns the key under which this node records the id of the decision that it has installed last.
 fn installed_key(node: &impl Environment) -> String {
-    holdfast_status::Key::Configured(&node.own_name()).to_string()
+    holdfast_health::status::Key::Configured(&node.own_name()).to_string()
 }
 
 /// Returns the decision that this node has yet to install. Call [`mark_installed`] once the file is durable.

@@ -12,7 +12,7 @@
 //! The records belong to one history (`super::history`), so a replacement that was rehearsed on a recovered copy of the
 //! cluster retires nothing in the real one.
 
-use holdfast_status::{Key, Pair};
+use holdfast_health::status::{Key, Pair};
 use holdfast_proto::control::Orders;
 use std::collections::{BTreeMap, BTreeSet};
 

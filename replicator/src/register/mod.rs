@@ -23,9 +23,9 @@ pub mod turns;
 
 use crate::node::AgentFacts;
 use crate::node::lineage::Lineage;
-use holdfast_status::{Key, Record, orders};
 use futures::FutureExt as _;
 use futures::future::select_all;
+use holdfast_health::status::{Key, Record, orders};
 use holdfast_proto::control::{AgentReport, LeaseFacts, NodeStatus, Order, Orders};
 use std::sync::Arc;
 
@@ -353,9 +353,9 @@ pub fn with_orders(facts: LeaseFacts, copy: &Orders) -> LeaseFacts {
 
 /// Does what [`with_orders`] does. `is_restoring` is the one order that the register does not have.
 pub fn with_intent(mut facts: LeaseFacts, copy: &Orders, is_restoring: bool) -> LeaseFacts {
-    let others = holdfast_placement::Orders {
+    let others = holdfast_health::placement::Orders {
         is_restoring,
-        ..holdfast_placement::Orders::default()
+        ..holdfast_health::placement::Orders::default()
     };
     let intent = placement_orders(copy, &facts.node, others).intent();
     facts.pbx_stopped = intent.forbids_starts();
@@ -392,9 +392,13 @@ pub fn with_placement_orders(mut facts: AgentFacts, copy: &Orders, node: &str) -
     facts
 }
 
-fn placement_orders(copy: &Orders, node: &str, others: holdfast_placement::Orders) -> holdfast_placement::Orders {
+fn placement_orders(
+    copy: &Orders,
+    node: &str,
+    others: holdfast_health::placement::Orders,
+) -> holdfast_health::placement::Orders {
     let given = |key: Key<'_>| key.in_force(copy).map(|order| order.revision);
-    holdfast_placement::Orders {
+    holdfast_health::placement::Orders {
         drain: given(Key::Drain(node)),
         stop: orders::stop_on(copy, node).map(|order| order.revision),
         maintenance: given(Key::Maintenance),

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
-use holdfast_status::{Key, Pair};
+use holdfast_health::status::{Key, Pair};
 
 use super::{Environment, QUORUM, exchange, record};
 

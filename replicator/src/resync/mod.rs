@@ -25,10 +25,10 @@ mod repair;
 mod room;
 mod source;
 
-pub use begin::begin_receiving;
 pub use crate::node::checks::end_mark;
 pub use crate::node::retention::{Basis, Kept};
 pub use answers::{BlockAnswers, BlockStep, Pace, PieceAnswers, begun, ended, keys};
+pub use begin::begin_receiving;
 pub use error::{Failure, ResyncError};
 pub use finish::finish;
 pub use offer::{OfferWatch, accepts, agrees, begin_request, is_offer, offer_request};

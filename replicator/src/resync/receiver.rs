@@ -18,7 +18,6 @@ use crate::node::disk_health::FULL_PATIENCE_MS;
 use crate::node::lineage_files::stored_relations;
 use crate::node::span;
 use crate::raft::fingerprints::Fingerprints;
-use holdfast_storage::meta::key::is_replicated;
 use bytes::Bytes;
 use holdfast_proto::copy::{
     self as proto, BeginRequest, Begun, BlocksAnswer, BlocksRequest, EndRequest, Ended, KeysAnswer, KeysRequest,
@@ -27,6 +26,7 @@ use holdfast_proto::copy::{
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::Meta;
+use holdfast_storage::meta::key::is_replicated;
 use holdfast_storage::resync::{Blocks, Joint, Origin, Piece, Target, Wanted};
 use holdfast_storage::store::entry_hashes;
 use holdfast_storage::store::size::Size;

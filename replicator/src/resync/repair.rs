@@ -5,8 +5,7 @@
 
 use super::{Failure, ResyncError};
 use crate::NodeId;
-use holdfast_catalog::Rule;
-use holdfast_placement::Findings;
+use holdfast_health::catalog::{Findings, Rule};
 use holdfast_proto::control::{NodeStatus, Role};
 
 /// The peers must be healthy at this many looks in a row. A status may be a second or two old, and two nodes that
@@ -51,7 +50,7 @@ impl RepairWatch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_placement::Finding;
+    use holdfast_health::catalog::Finding;
     use rand::rngs::StdRng;
     use rand::{RngExt as _, SeedableRng as _};
 

@@ -1,7 +1,9 @@
 //! Spreads the work of applying a batch over time. A second of 1,000 recordings takes about 60 ms of processor time to
 //! apply. In one piece, that would delay the PBX's writes on a busy machine, and nobody waits for it.
 
-use super::clock::{boottime, thread_cpu_time};
+use holdfast_system::clock::boottime;
+
+use super::clock::thread_cpu_time;
 use std::time::Duration;
 
 /// The processor time between two rests. Elapsed time is not used, because a busy machine would then use up the rests

@@ -1,20 +1,9 @@
-//! Reads the machine's clocks. No other module of this crate does.
+//! The readings of the machine's clocks that only the replicator needs.
 
 use crate::write::sequencer::Now;
+use holdfast_system::clock::{boottime_ms, since_1970};
 use rustix::time::{ClockId, clock_gettime};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-/// Returns CLOCK_BOOTTIME, which advances during suspend and is never set.
-pub fn boottime() -> Duration {
-    let now = clock_gettime(ClockId::Boottime);
-    Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
-}
-
-/// Returns CLOCK_BOOTTIME in milliseconds.
-pub fn boottime_ms() -> u64 {
-    let now = boottime();
-    now.as_secs() * 1000 + u64::from(now.subsec_millis())
-}
+use std::time::Duration;
 
 /// Returns the processor time that this thread has used.
 pub(super) fn thread_cpu_time() -> Duration {
@@ -36,18 +25,6 @@ pub fn slewed_ppm() -> i64 {
     // `tick` is the microseconds counted per hundredth of a second. `freq` is ignored: it adds less than a thousandth,
     // and corrects the hardware's own error.
     (timex.tick - 10_000) * 100
-}
-
-/// Returns the time since 1970, or zero for an earlier time, which means that the clock was never set.
-#[expect(clippy::disallowed_methods, reason = "this is where wall time enters")]
-fn since_1970() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
-}
-
-/// Returns the wall time in milliseconds since 1970, for reports and files.
-pub fn unix_ms() -> u64 {
-    let now = since_1970();
-    now.as_secs() * 1000 + u64::from(now.subsec_millis())
 }
 
 /// Returns the wall time as a file timestamp.

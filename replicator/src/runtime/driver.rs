@@ -199,7 +199,7 @@ impl Driver {
             if let Event::Round(phase) = event
                 && node.may_answer_in(phase)
             {
-                self.now.boot_ms = clock::boottime_ms();
+                self.now.boot_ms = holdfast_system::clock::boottime_ms();
             }
             let actions = node.step(self.now, event);
             self.carry_out(actions);

@@ -1,14 +1,14 @@
 //! The daemon's and the file system's access to the running node.
 
-use super::clock::{self, boottime_ms, unix_ms};
+use super::clock;
 use super::driver::{Control, NodeSlot};
 use super::watch::Watch;
 use super::{RealShared, channel};
 use crate::id::NodeId;
 use crate::integrity::Write;
-use crate::node::view::View;
 use crate::node::dropped::Dropped;
 use crate::node::lineage::Lineage;
+use crate::node::view::View;
 use crate::node::worker::RepairWork;
 use crate::node::{AgentFacts, CheckError, Command, DrillError, FoundingError, ReplyTo, SwitchoverError};
 use crate::raft::core::Leadership;
@@ -23,6 +23,7 @@ use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::meta::digest::Mismatch;
 use holdfast_storage::snapshot::RealSnapshot;
 use holdfast_storage::types::{Ino, LogIndex};
+use holdfast_system::clock::{boottime_ms, unix_ms};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::mpsc;
@@ -278,7 +279,7 @@ impl Handle {
         self.send(Command::Agent(facts));
     }
 
-    /// Gives the active role to the named standby, or to the one that `holdfast_placement::place` prefers, and returns
+    /// Gives the active role to the named standby, or to the one that `holdfast_health::placement::place` prefers, and returns
     /// the new active node's name.
     pub async fn switch_over(&self, to: Option<String>) -> Result<String, SwitchoverError> {
         let (done, outcome) = channel::one();

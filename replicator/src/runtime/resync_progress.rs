@@ -3,13 +3,13 @@
 //! A resync may first *prepare* by recomputing the checksums of the local files. It then makes one or more *passes*,
 //! each of which compares all metadata keys with the source's, piece by piece, and fetches what differs.
 
-use super::clock::{boottime_ms, unix_ms};
-use holdfast_storage::store::KeptRecord;
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::words;
 use holdfast_proto::control::{CopyProgress, Notice};
+use holdfast_storage::store::KeptRecord;
+use holdfast_system::clock::{boottime_ms, unix_ms};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use holdfast_status::Kind;
-use holdfast_status::words;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::{Meta, key};
 use holdfast_storage::resync::Target;

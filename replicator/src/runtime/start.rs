@@ -1,6 +1,6 @@
 //! Starts and stops a replica in the daemon: its store, its node, the worker threads and the network.
 
-use super::clock::{self, boottime_ms};
+use super::clock;
 use super::driver::{self, RealStopped};
 use super::handle::Handle;
 use super::net::reach::{Reach, Reachable};
@@ -16,6 +16,7 @@ use crate::node::{Config, Limits, Node, Started, Stopped, election_timeout};
 use crate::write::space::Floors;
 use holdfast_storage::disk::lock::StoreLock;
 use holdfast_storage::types::LogIndex;
+use holdfast_system::clock::boottime_ms;
 use rand::RngExt as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;

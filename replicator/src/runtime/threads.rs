@@ -1,7 +1,7 @@
 //! Runs each of the node's workers on a thread of its own.
 
 use super::apply_pace::ApplyPace;
-use super::clock::{self, boottime_ms};
+use super::clock;
 use crate::error::ReplicaError;
 use crate::node::worker::{
     ApplyProgress, ApplyWork, ApplyWorker, CheckpointWorker, KeysWanted, LogOutcome, LogWork, LogWorker, POLL_EVERY_MS,
@@ -10,6 +10,7 @@ use crate::node::worker::{
 use crate::raft::memory_log::Wanted;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::meta::rocks::Rocks;
+use holdfast_system::clock::boottime_ms;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;

@@ -20,7 +20,7 @@ pub(crate) fn run(ticks: &AtomicU64, stopped: &Receiver<()>) {
             tracing::error!(
                 "the replication loop made no progress in two checks {WATCH_EVERY:?} apart; aborting the process; the other nodes continue"
             );
-            holdfast_logging::flush();
+            holdfast_system::logging::flush();
             std::process::abort();
         }
     }

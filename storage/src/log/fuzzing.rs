@@ -4,9 +4,9 @@
 use super::format::{self, DESCRIPTION, HEADER, Header, NoHeader, Record};
 use super::segments::segment_path;
 use super::{HardState, Hash, Log, LogEntry};
-use crate::error::LogError;
 use crate::disk::sim::SimDisk;
 use crate::disk::{Disk, DiskFile, OpenHow};
+use crate::error::LogError;
 use crate::fuzzing::{Input, SMALL};
 use crate::types::{BLOCK, LogIndex, NUMBER_MAX, Term};
 use bytes::Bytes;

@@ -7,8 +7,8 @@
 //! | `mrec/version/` time ino | [`Version`] |
 //! | `mrec/file/` ino, `mrec/copy/` path NUL hash, `mrec/due/` time ino | written by the daemon |
 
-use crate::meta::key::{self, Key};
 use crate::error::BadRecord;
+use crate::meta::key::{self, Key};
 use crate::types::Ino;
 use bytes::{Buf, BufMut, Bytes};
 

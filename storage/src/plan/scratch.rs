@@ -1,10 +1,10 @@
 //! Collects the changes of one operation while it is planned. Reads see these changes on top of the view, so a second
 //! change to a record builds on the first.
 
+use crate::error::BadRecord;
 use crate::log::effects::Effect;
 use crate::meta::class::Class;
 use crate::meta::key::{self, Key};
-use crate::error::BadRecord;
 use crate::meta::record::{Dirent, Inode, Xattrs};
 use crate::plan::op::Refusal;
 use crate::plan::view::{Seen, View};

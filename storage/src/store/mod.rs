@@ -126,7 +126,9 @@ impl<D: Disk, M: Meta> Store<D, M> {
 
     /// Returns the space that the state of `kept_record` takes.
     pub fn kept_size(&self) -> Result<size::Size, StoreError> {
-        self.kept.as_ref().map_or(Ok(size::Size::default()), |(kept, _)| kept.size())
+        self.kept
+            .as_ref()
+            .map_or(Ok(size::Size::default()), |(kept, _)| kept.size())
     }
 
     pub(crate) fn new(disk: D, meta: M, checkpointed: LogIndex) -> Self {

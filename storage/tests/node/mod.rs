@@ -7,12 +7,12 @@
 pub mod look;
 pub mod script;
 
-use holdfast_storage::error::{StoreError, LogError};
 use holdfast_storage::apply::{Applier, Committed};
 use holdfast_storage::disk::Disk;
+use holdfast_storage::error::{LogError, StoreError};
 use holdfast_storage::integrity::check::Part;
-use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::log::Thresholds;
+use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::log::{Geometry, HardState, Log, LogEntry};
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open::{self, Opened};

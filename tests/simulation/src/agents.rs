@@ -3,7 +3,7 @@
 
 use super::agent::{Agent, Around};
 use super::world::{What, Whom, World};
-use holdfast_placement::Findings;
+use holdfast_health::catalog::Findings;
 use holdfast_proto::control::AgentReport;
 use holdfast_replicator::node::Command;
 use holdfast_replicator::{AgentFacts, register};

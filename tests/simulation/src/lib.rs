@@ -53,17 +53,16 @@ mod trace;
 mod vip_mix;
 mod world;
 
-pub use shrink::shrink_with;
-pub use histories::run_text as run_actions;
-pub use histories::run as run_history;
-pub use histories::ENUMERATED;
 pub use figures::Figures;
+pub use histories::ENUMERATED;
+pub use histories::run as run_history;
+pub use histories::run_text as run_actions;
 pub use promises::Broken;
 pub use run::{Outcome, run, run_scenario};
 pub use scenarios::{SCENARIOS, Scenario};
 pub use shrink::shrink;
+pub use shrink::shrink_with;
 pub use world::Options;
-
 
 fn promises_late_ms() -> u64 {
     promises::LATE_MS

@@ -76,7 +76,7 @@ pub struct Machine {
     /// The configured priority. A change to or from 0 takes effect at the daemon's next start.
     pub priority: u32,
     /// Findings that the simulator assigns directly, because it does not simulate their causes.
-    pub findings: holdfast_placement::Findings,
+    pub findings: holdfast_health::catalog::Findings,
     pub geometry: Geometry,
     pub kernel: Kernel,
     pub daemon: Option<Daemon>,
@@ -164,7 +164,7 @@ impl Machine {
             store_ids: StoreIdFile::default(),
             timers: Timers::default(),
             priority: 1,
-            findings: holdfast_placement::Findings::NONE,
+            findings: holdfast_health::catalog::Findings::NONE,
             geometry,
             kernel: Kernel::default(),
             daemon: None,

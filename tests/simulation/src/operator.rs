@@ -6,9 +6,9 @@ use super::machine::Machine;
 use super::promises::ONE_HISTORY;
 use super::random::Random;
 use super::world::{What, Whom, World};
+use holdfast_health::status::Key;
 use holdfast_replicator::node::Command;
 use holdfast_replicator::resync::ResyncError;
-use holdfast_status::Key;
 
 /// Once the same node has been active for this long, the operator empties the stores that conflict with it. The nodes
 /// get this time to decide which data continues, and to show that they overwrite no store.
@@ -52,7 +52,8 @@ impl World {
     pub(super) fn give_placement_order(&mut self, id: u64, dice: &mut Random) {
         let keys = [
             standing_orders(),
-            [Key::Restart, Key::Clear, Key::Waiting].map(|key| key.to_string())
+            [Key::Restart, Key::Clear, Key::Waiting]
+                .map(|key| key.to_string())
                 .into(),
         ]
         .concat();
@@ -71,7 +72,13 @@ impl World {
 
     fn take_orders_back(&mut self) {
         for (id, key) in (1..=3).flat_map(|id| standing_orders().into_iter().map(move |key| (id, key))) {
-            let is_on = self.register(id).copy.by_key.get(&key).filter(|order| order.on).is_some();
+            let is_on = self
+                .register(id)
+                .copy
+                .by_key
+                .get(&key)
+                .filter(|order| order.on)
+                .is_some();
             if is_on && self.machines[id as usize - 1].replica().is_some() {
                 self.give(id, key, false);
             }

@@ -4,6 +4,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use holdfast_health::status::orders;
 use holdfast_proto::control::{AgentReport, LeaseFacts, Order, Orders};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::exchange::EVERY_MS;
@@ -11,7 +12,6 @@ use holdfast_replicator::integrity::{Environment as _, IntegrityError};
 use holdfast_replicator::node::lineage::Lineage;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::register::{self, Environment, WriteError, configuration};
-use holdfast_status::orders;
 
 use super::procedure::{Port, Slot};
 use super::world::World;
@@ -306,7 +306,13 @@ impl World {
         };
         for (key, value) in register::records(report, &format!("n{id}"), is_active) {
             self.on_register(id, async move |node| {
-                if node.copy().by_key.get(&key).filter(|order| order.on).is_none_or(|known| known.value != value) {
+                if node
+                    .copy()
+                    .by_key
+                    .get(&key)
+                    .filter(|order| order.on)
+                    .is_none_or(|known| known.value != value)
+                {
                     register::record(&node, &key, true, value);
                 }
             });

@@ -7,10 +7,13 @@ use super::procedure::{REPAIR_US, Slot};
 use super::promises::{ONE_HISTORY, Rot};
 use super::replica::Replica;
 use super::world::{What, Whom, World};
-use holdfast_replicator::resync::{begin_receiving, self, Action, BlockAnswers, BlockStep, EndStep, Ending, Event, OldState, PieceAnswers, Receiver, ResyncError, Session};
 use holdfast_proto::copy::{BeginRequest, Begun};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::BlockId;
+use holdfast_replicator::resync::{
+    self, Action, BlockAnswers, BlockStep, EndStep, Ending, Event, OldState, PieceAnswers, Receiver, ResyncError,
+    Session, begin_receiving,
+};
 use holdfast_storage::data::sums::DAMAGED;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::sim::SimMeta;

@@ -1,5 +1,7 @@
 //! Carries out one run: first the faults, then the recovery and the final checks.
 
+use holdfast_health::catalog::Findings;
+
 use super::clock::SECOND;
 use super::figures::Figures;
 use super::plan::Plan;
@@ -8,7 +10,6 @@ use super::random::Random;
 use super::scenarios::Scenario;
 use super::world::{Options, What, Whom, World};
 use super::{operator, timers};
-use holdfast_placement::Findings;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Some node must serve within this time, counted from the end of the faults plus `unavoidable_wait_us`.

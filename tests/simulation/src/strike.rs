@@ -11,7 +11,7 @@ use super::plan::{Fault, Kind};
 use super::random::Random;
 use super::replica::Turn;
 use super::world::{What, Whom, World};
-use holdfast_placement::{Finding, Findings};
+use holdfast_health::catalog::{Finding, Findings};
 use holdfast_replicator::integrity::check::Scope;
 use holdfast_replicator::node::Command;
 use holdfast_replicator::node::role::Role;

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_simulation::{ENUMERATED, run_actions, run_history, Options, Outcome, SCENARIOS, run, run_scenario, shrink};
+use holdfast_simulation::{
+    ENUMERATED, Options, Outcome, SCENARIOS, run, run_actions, run_history, run_scenario, shrink,
+};
 
 /// For each mutation, a run that finds it. `make mutations` fails if one of these runs no longer does.
 const FINDING_RUNS: &str = include_str!("../../mutations/seeds.txt");

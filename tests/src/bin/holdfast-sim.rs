@@ -1,9 +1,11 @@
 //! `holdfast-sim` simulates a whole cluster in one thread with a virtual clock, once per seed, and checks the
 //! invariants (called promises) during each run.
 
-use holdfast_simulation::{run_actions, run_history, shrink_with, Figures, Options, Outcome, SCENARIOS, run, run_scenario};
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser};
+use holdfast_simulation::{
+    Figures, Options, Outcome, SCENARIOS, run, run_actions, run_history, run_scenario, shrink_with,
+};
 use holdfast_tests::clock::now;
 use std::collections::BTreeSet;
 use std::process::ExitCode;

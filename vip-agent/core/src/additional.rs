@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use holdfast_placement::Finding;
+use holdfast_health::catalog::Finding;
 
 use super::raised_faults::RaisedFaults;
 use super::{Address, AddressEvent, Duty, VipPolicy, Want};

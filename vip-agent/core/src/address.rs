@@ -14,14 +14,11 @@ mod witness;
 
 use std::time::Duration;
 
-use holdfast_catalog::Fault;
-use holdfast_placement::Finding;
-
 use super::raised_faults::RaisedFaults;
 use super::{Duty, VipPolicy};
 use crate::clock::{BootMs, Now, UnixMs};
 use conflict::Conflict;
-use holdfast_status::Kind;
+use holdfast_health::catalog::{Fault, Finding, Kind};
 use reachability::Reachability;
 
 /// What the lease and the role require of a VIP.

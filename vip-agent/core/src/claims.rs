@@ -14,7 +14,7 @@
 
 use std::net::IpAddr;
 
-use holdfast_status::Record;
+use holdfast_health::status::Record;
 
 use crate::lease::Facts;
 

@@ -4,7 +4,7 @@
 //! `acquire` runs once this node has the VIP, and `release` once it must give the VIP up. Each cancels the other.
 //! `reacquire` decides about `check`, and about repeating an `acquire` that has succeeded.
 
-use holdfast_status::Kind;
+use holdfast_health::catalog::Kind;
 
 use std::time::Duration;
 

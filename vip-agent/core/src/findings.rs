@@ -1,15 +1,14 @@
 //! Collects the faults that this agent has found on its node. The daemon decides from their findings where the PBX runs
 //! (docs/internals/placement.md).
 
-use holdfast_catalog::Fault;
-use holdfast_placement::Finding;
+use holdfast_health::catalog::{Fault, Finding};
 
 use super::{Address, Core};
 use crate::clock::Now;
 use crate::lease::{Role, Standing};
 
 impl Core {
-    /// Returns everything that is wrong. `holdfast_status::agent_report::report_of` turns the list into a report.
+    /// Returns everything that is wrong. `holdfast_health::status::agent_report::report_of` turns the list into a report.
     pub fn faults(&self, now: Now) -> Vec<Fault> {
         let stopping =
             (self.is_shutting_down).then(|| Fault::found(Finding::AgentStopping, "vip-agent is being stopped"));

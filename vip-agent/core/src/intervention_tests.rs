@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use holdfast_health::catalog::Finding;
 use proptest::prelude::*;
 
 use super::world::{Service, World, unit};
 use super::*;
-use holdfast_placement::Finding;
 
 const TERM: u64 = 7;
 

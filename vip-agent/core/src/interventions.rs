@@ -14,7 +14,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use holdfast_status::{Record, Kind, words};
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::{Record, words};
 use serde::{Deserialize, Serialize};
 
 use super::step::Step;

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use holdfast_placement::Intent;
+use holdfast_health::placement::Intent;
 use holdfast_proto::control::{LeaseFacts, Role as WireRole};
 
 use crate::clock::BootMs;
@@ -61,7 +61,7 @@ pub struct Orders {
 }
 
 impl Orders {
-    /// Returns what `holdfast_placement::place` has decided for the PBX, which the daemon sends as these two flags.
+    /// Returns what `holdfast_health::placement::place` has decided for the PBX, which the daemon sends as these two flags.
     pub(crate) fn intent(self) -> Intent {
         Intent::from_flags(self.stopped, self.maintenance)
     }

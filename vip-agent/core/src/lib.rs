@@ -109,28 +109,28 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use holdfast_config::Config;
-use holdfast_status::Kind;
+use holdfast_health::catalog::Kind;
 
-pub use unit::ProbeCause;
-pub use unit::Ends;
-pub use unit::observation::Reported;
-pub use unit::observation::ProbeFailure;
-pub use unit::observation::Observation;
-pub use unit::observation::Calls;
-pub use starts::Starts;
-pub use starts::Requester;
-pub use start_limit::longest_start;
-pub use report::role_report_with;
-pub use mandate::Mandate;
-pub use commands::COMMAND_PAUSE;
-pub use reacquire::VIP_SILENT_AFTER;
 pub use address::{Address, AddressEvent, Want};
 pub use clock::{BootMs, Now, UnixMs};
+pub use commands::COMMAND_PAUSE;
 pub use commands::VipCommand;
 pub use daemon_exit::ExitNotice;
 pub use lease::{Facts, Orders, Role, Standing};
+pub use mandate::Mandate;
 pub use pbx::{Goal, Pbx, ReloadedUnit};
+pub use reacquire::VIP_SILENT_AFTER;
 pub use report::role_report;
+pub use report::role_report_with;
+pub use start_limit::longest_start;
+pub use starts::Requester;
+pub use starts::Starts;
+pub use unit::Ends;
+pub use unit::ProbeCause;
+pub use unit::observation::Calls;
+pub use unit::observation::Observation;
+pub use unit::observation::ProbeFailure;
+pub use unit::observation::Reported;
 pub use unit::{Check, Intervention, Outcome, ProbePolicy, Seen, ServiceSeen, State, UnitPolicy, UnitReport, Verb};
 
 use additional::Additional;
@@ -139,7 +139,6 @@ use orders::OrderTracker;
 use pbx::Limits;
 use raised_faults::RaisedFaults;
 use reach::Reach;
-
 
 /// An action that the driver must carry out. The core has made every decision that it needs.
 /// The driver only performs the action, and reports its outcome as an `Event` if it has one.

@@ -107,7 +107,10 @@ fn a_failure_outlives_the_agent_until_it_is_cleared() {
         next.hear(Role::Standby, 8, 0);
         next.pass(3000);
         let findings = next.core.findings(at(next.now));
-        assert_eq!(findings.contains(holdfast_placement::Finding::FailedBefore), has_failed);
+        assert_eq!(
+            findings.contains(holdfast_health::catalog::Finding::FailedBefore),
+            has_failed
+        );
     }
 }
 

@@ -8,7 +8,7 @@ use super::pbx::Pbx;
 use super::raised_faults::RaisedFaults;
 use crate::clock::Now;
 use crate::lease::{Facts, Orders};
-use holdfast_placement::Intent;
+use holdfast_health::placement::Intent;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

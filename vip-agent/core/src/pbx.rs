@@ -11,8 +11,7 @@ mod reload;
 
 use std::time::Duration;
 
-use holdfast_catalog::Fault;
-use holdfast_placement::Finding;
+use holdfast_health::catalog::{Fault, Finding};
 
 use super::Duty;
 use super::raised_faults::RaisedFaults;
@@ -536,7 +535,7 @@ impl Pbx {
 
 /// Returns the register's key for the history of the unit's probes.
 fn record_key(unit: &UnitTracker) -> String {
-    holdfast_status::Record::Probes(&unit.policy.name).to_string()
+    holdfast_health::status::Record::Probes(&unit.policy.name).to_string()
 }
 
 /// Returns the indexes of each unit's direct and indirect dependencies. A unit comes after the earlier units that it

@@ -2,10 +2,10 @@
 
 use holdfast_proto::control::{ReachCheck, ReachReport, reach_check};
 
-use crate::ProbeCause;
 use super::reach::Input;
 use super::world::{Service, World, unit};
 use super::*;
+use crate::ProbeCause;
 
 /// A world whose unit, or else its one service, never comes up within its minute.
 fn hung_start(is_service: bool) -> World {

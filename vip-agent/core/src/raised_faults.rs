@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_catalog::{Alarm, Fault};
-use holdfast_status::Kind;
+use holdfast_health::catalog::{Alarm, Fault, Kind};
 
 use crate::clock::{Now, UnixMs};
 

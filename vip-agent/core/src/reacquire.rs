@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use holdfast_config::VipCommands;
-use holdfast_status::Kind;
+use holdfast_health::catalog::Kind;
 
 use crate::VipCommand;
 use crate::clock::{BootMs, Now};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_placement::Finding;
+use holdfast_health::catalog::Finding;
 use serde::{Deserialize, Serialize};
 
 use super::Core;
@@ -31,7 +31,7 @@ impl Core {
     /// Reads this node's record from the facts. The first facts bring the previous agent's record, which is restored.
     /// Later ones only show whether the register has this agent's record yet.
     pub(super) fn hear_agent_record(&mut self, facts: &Facts) {
-        let key = holdfast_status::Record::Agent(&facts.node).to_string();
+        let key = holdfast_health::status::Record::Agent(&facts.node).to_string();
         let text = facts.records.get(&key);
         // Parse the record only when it has changed.
         if self.facts.as_ref().is_some_and(|last| last.records.get(&key) == text) {
@@ -52,7 +52,7 @@ impl Core {
 
     /// Returns the key and the value of the record, unless the register already has that value.
     pub(super) fn changed_agent_record(&self) -> Option<(String, String)> {
-        let key = holdfast_status::Record::Agent(&self.facts.as_ref()?.node).to_string();
+        let key = holdfast_health::status::Record::Agent(&self.facts.as_ref()?.node).to_string();
         let is_standby = self.standing(self.last_step) == Standing::Idle;
         let failures = self
             .vip_faults_as_standby()

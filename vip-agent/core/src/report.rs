@@ -1,8 +1,8 @@
 //! Builds the part of the agent's report to the daemon that follows from the core's state. The agent and the simulation
 //! both use it.
 
-use holdfast_status::agent_report::report_of;
-use holdfast_catalog::Fault;
+use holdfast_health::catalog::Fault;
+use holdfast_health::status::agent_report::report_of;
 use holdfast_proto::control::AgentReport;
 
 use crate::Core;

@@ -10,8 +10,8 @@
 //! 5. A service that somebody has stopped or is restarting is *left alone*, and its faults do not count. Its next start
 //!    does not use the restart budget, and neither does that of its dependents.
 
+use holdfast_health::catalog::Kind;
 use holdfast_proto::UnitState;
-use holdfast_status::Kind;
 
 use std::collections::BTreeMap;
 

@@ -12,7 +12,7 @@
 //! 4. A start that is skipped while the agent stops or kills the unit is not reported, because the service's `Restart=`
 //!    can cause it.
 
-use holdfast_status::Kind;
+use holdfast_health::catalog::Kind;
 
 use super::{Core, Goal};
 use crate::clock::Now;

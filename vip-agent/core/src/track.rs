@@ -19,9 +19,8 @@ mod recovery;
 
 use std::time::Duration;
 
-use holdfast_catalog::Fault;
+use holdfast_health::catalog::{Fault, Finding, Kind};
 use holdfast_proto::UnitState;
-use holdfast_placement::Finding;
 
 use super::interventions::Interventions;
 use super::probes::Probes;
@@ -36,7 +35,6 @@ use crate::clock::{BootMs, Now};
 use crashes::Crashes;
 use dependencies::Dependencies;
 use hold::Freezer;
-use holdfast_status::Kind;
 
 pub(super) use recovery::Context;
 

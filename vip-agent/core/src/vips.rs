@@ -188,7 +188,7 @@ impl Core {
             may_reacquire: self.commands.reacquire.may_repair(now.boot),
             pbx_is_up: self.units_healthy_since().is_some(),
             has_slow_start: self.pbx.has_slow_start(now.boot),
-            may_move: orders.intent() == holdfast_placement::Intent::Run && !orders.unconfirmed,
+            may_move: orders.intent() == holdfast_health::placement::Intent::Run && !orders.unconfirmed,
         };
         self.reach.update(now, situation, &mut self.raised_faults);
     }

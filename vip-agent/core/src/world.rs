@@ -585,8 +585,8 @@ pub(super) fn at(millis: u64) -> Now {
 
 /// Parts of the report that the daemon gets.
 impl Core {
-    pub(super) fn findings(&self, now: Now) -> holdfast_catalog::Findings {
-        holdfast_status::agent_report::findings_of(&role_report(self, now))
+    pub(super) fn findings(&self, now: Now) -> holdfast_health::catalog::Findings {
+        holdfast_health::status::agent_report::findings_of(&role_report(self, now))
     }
 
     pub(super) fn not_eligible_because(&self, now: Now) -> Vec<String> {

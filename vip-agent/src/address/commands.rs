@@ -1,12 +1,12 @@
 //! Runs the `acquire`, `check` and `release` commands of `[vip]`, which move the VIP through an API. They run one at a
 //! time on the agent's main runtime, so that they cannot delay the thread that renews the VIP.
 
-use vip_agent_core::{Event, VipCommand};
 use holdfast_config::{Config, VipCommands};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
+use vip_agent_core::{Event, VipCommand};
 
 use crate::pbx::probes::run;
 use crate::pbx::units::Environment;

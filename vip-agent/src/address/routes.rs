@@ -3,11 +3,11 @@
 //!
 //! The core repeats a duty until it gets the result, so only the latest request is carried out.
 
-use vip_agent_core::{AddressEvent, Duty};
 use holdfast_config::Vip;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tracing::warn;
+use vip_agent_core::{AddressEvent, Duty};
 
 use crate::error::Result;
 use crate::netlink::{Attachment, Netlink, Sibling};

@@ -7,10 +7,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use vip_agent_core::{BootMs, AddressEvent, Duty};
 use holdfast_config::{Vip, VipAddress};
 use tokio::runtime::Handle;
 use tracing::warn;
+use vip_agent_core::{AddressEvent, BootMs, Duty};
 
 use crate::address::announce::announce;
 use crate::address::frames::Mac;

@@ -5,11 +5,11 @@
 
 use std::net::IpAddr;
 
-use vip_agent_core::{BootMs, AddressEvent, Duty, Event};
 use holdfast_config::Vip;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{info, warn};
+use vip_agent_core::{AddressEvent, BootMs, Duty, Event};
 
 use crate::address::gate::{self, Gate};
 use crate::address::vip::VipDriver;

@@ -9,7 +9,6 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use vip_agent_core::ExitNotice;
 use anyhow::Context as _;
 use holdfast_config::{Config, Node};
 use holdfast_proto::control::LeaseFacts;
@@ -22,7 +21,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::net::UnixStream;
 use tokio::runtime::Handle;
 use tracing::{info, warn};
-
+use vip_agent_core::ExitNotice;
 
 /// A notice that takes longer saves nothing, because the peers have elected a node by then.
 const SEND_WITHIN: Duration = Duration::from_secs(2);

@@ -6,8 +6,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use vip_agent_core::reach::Input;
-use vip_agent_core::{Facts, AddressEvent, Event};
 use futures::stream;
 use holdfast_proto::control::AgentReport;
 use holdfast_proto::control::agent_client::AgentClient;
@@ -17,6 +15,8 @@ use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use tonic::transport::{Endpoint, Uri};
 use tracing::{info, warn};
+use vip_agent_core::reach::Input;
+use vip_agent_core::{AddressEvent, Event, Facts};
 
 use crate::clock;
 use crate::daemon::exit::{Daemon, PeerProcess, exited};

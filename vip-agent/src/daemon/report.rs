@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use vip_agent_core::{COMMAND_PAUSE, role_report_with, Now, Core, UnitReport};
 use holdfast_config::{Config, Health, Vip, units_fingerprint, units_summary};
 use holdfast_proto::control::{AgentReport, UnitStatus, UnitsConfig};
 use tokio::sync::watch;
+use vip_agent_core::{COMMAND_PAUSE, Core, Now, UnitReport, role_report_with};
 
 use crate::pbx::software::Inventory;
 use crate::pbx::units::UnitSet;
@@ -102,7 +102,7 @@ impl Reporter {
             interface: core.interface().unwrap_or_default().to_owned(),
             pid: self.pid,
             version: holdfast_config::version::full().to_owned(),
-            log_lines_dropped: holdfast_logging::dropped_lines(),
+            log_lines_dropped: holdfast_system::logging::dropped_lines(),
             images: inventory.images,
             versions: inventory.versions,
             surveyed_unix_ms: inventory.surveyed_unix_ms,

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use vip_agent_core::reach::{Gateway, Route, Routes};
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteType};
+use vip_agent_core::reach::{Gateway, Route, Routes};
 
 use super::address::{address_of, host_prefix};
 use super::interface::{attachment_of, controller_of, interface_of, same_network};

@@ -1,7 +1,7 @@
 //! Shortens a line of a program's output for status.
 
 use holdfast_config::redact::scrub_patterns;
-use holdfast_logging::escape::escape;
+use holdfast_system::escape::escape;
 
 /// Only this much of a line is searched for secrets, which bounds the time that the search takes.
 const SEARCHED_BYTES: usize = 4096;

@@ -5,12 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_catalog::Fault;
 use holdfast_config::Unit;
-use holdfast_logging::escape;
-use holdfast_status::{Kind, words};
-use holdfast_system::mounts;
+use holdfast_health::catalog::{Fault, Kind};
+use holdfast_health::status::words;
 use holdfast_system::processes::{Process, examples};
+use holdfast_system::{escape, mounts};
 use tokio::task::spawn_blocking;
 
 use crate::pbx::units::{ClusterView, Runner};

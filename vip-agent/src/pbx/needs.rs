@@ -2,10 +2,8 @@
 
 use std::path::PathBuf;
 
-use holdfast_catalog::Fault;
 use holdfast_config::{Unit, Vip, preflight};
-use holdfast_placement::Finding;
-use holdfast_status::Kind;
+use holdfast_health::catalog::{Fault, Finding, Kind};
 
 /// The keys of the commands without which the PBX can still serve calls.
 const OPTIONAL: [&str; 5] = ["calls_command", "check", "check_command", "reach", "release"];

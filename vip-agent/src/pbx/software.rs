@@ -14,11 +14,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use holdfast_config::{service_files, Config, Unit, Vip};
-use holdfast_catalog::Fault;
-use holdfast_status::sameness::{ComparedPath, OpenFiles};
 use blake3::{Hash, Hasher};
-use holdfast_placement::{Finding, Findings};
+use holdfast_config::{Config, Unit, Vip, service_files};
+use holdfast_health::catalog::{Fault, Finding, Findings};
+use holdfast_health::status::sameness::{ComparedPath, OpenFiles};
 use holdfast_proto::control::{DataVersion, Listener, RecordedImage, Software, TcpPorts};
 use holdfast_system::{links, readers};
 use tokio::sync::watch;

@@ -10,11 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_catalog::Fault;
 use holdfast_config::binds::{is_dead, resolve_parent};
 use holdfast_config::link_target;
-use holdfast_logging::escape;
-use holdfast_status::Kind;
+use holdfast_health::catalog::{Fault, Kind};
+use holdfast_system::escape;
 use holdfast_system::mounts::{self, Mount};
 use holdfast_system::processes::Process;
 use tokio::task::spawn_blocking;

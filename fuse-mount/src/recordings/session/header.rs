@@ -5,12 +5,12 @@ use bytes::Bytes;
 use holdfast_proto::recordings::{HeaderRepair, Patch};
 use holdfast_recordings::Volume as _;
 use holdfast_recordings::wav::{self, Wav};
-use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::write::request::Failure;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::recordings::file_key;
 use holdfast_storage::plan::op::{Op, Refusal, Step};
 use holdfast_storage::types::Ino;
+use holdfast_system::clock::unix_ms;
 
 use super::records::{put, unchanged};
 use super::{Session, lock};

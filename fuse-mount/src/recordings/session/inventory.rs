@@ -7,7 +7,6 @@ use std::path::Path;
 
 use anyhow::Result;
 use bytes::Bytes;
-use holdfast_beneath::{TooDeep, is_too_deep};
 use holdfast_proto::recordings::{Item, State};
 use holdfast_recordings::active::Active as _;
 use holdfast_recordings::archive::holds;
@@ -18,6 +17,7 @@ use holdfast_storage::meta::recordings::Version;
 use holdfast_storage::plan::op::Refusal;
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{Ino, Time};
+use holdfast_system::safe_path::{TooDeep, is_too_deep};
 
 use super::Session;
 use super::records::{PAGE, attributes};

@@ -19,14 +19,14 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use holdfast_recordings::clock::Clock;
 use bytes::Bytes;
 use holdfast_config::recordings::Recordings as Settings;
 use holdfast_proto::recordings::Interruption;
 use holdfast_recordings::active::Work;
+use holdfast_recordings::clock::Clock;
 use holdfast_replicator::Handle;
-use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_storage::types::Ino;
+use holdfast_system::clock::boottime_ms;
 
 use super::{RecordingRules, Recordings, lock};
 

@@ -7,13 +7,13 @@ use anyhow::Result;
 use bytes::Bytes;
 use holdfast_proto::recordings::DirectoryMove;
 use holdfast_recordings::moves;
-use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_replicator::write::request::Wait;
 use holdfast_storage::meta::key;
 use holdfast_storage::meta::record::{Dirent, Inode};
 use holdfast_storage::meta::recordings::Version;
 use holdfast_storage::plan::op::Step;
 use holdfast_storage::types::{Ino, Time};
+use holdfast_system::clock::boottime_ms;
 
 use super::Session;
 use super::records::unchanged;

@@ -7,16 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use holdfast_recordings::clock::is_in_future;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use holdfast_config::recordings::{Archive, Recordings as Settings};
-use holdfast_logging::escape::escape;
 use holdfast_proto::recordings::ArchivedCopy;
 use holdfast_recordings::active::{Active as _, Claim};
+use holdfast_recordings::clock::is_in_future;
 use holdfast_recordings::interrupted::is_digest;
 use holdfast_recordings::{Volume as _, archive, catalog, hold, retention};
-use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::write::request::Wait;
 use holdfast_storage::meta::Meta as _;
 use holdfast_storage::meta::class::Class;
@@ -24,6 +22,8 @@ use holdfast_storage::meta::key::{self, Key};
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::recordings::{FILES, VERSIONS, Version, file_key};
 use holdfast_storage::types::Ino;
+use holdfast_system::clock::{boottime_ms, unix_ms};
+use holdfast_system::escape::escape;
 
 use super::header::Outcome;
 use super::records::{PAGE, after, attributes, delete, put, unchanged};

@@ -145,7 +145,7 @@ impl Active for Session {
     }
 
     fn boottime(&self) -> Duration {
-        holdfast_replicator::runtime::clock::boottime()
+        holdfast_system::clock::boottime()
     }
 
     fn is_serving(&self) -> bool {
@@ -164,7 +164,7 @@ impl Active for Session {
 
 impl Volume for Session {
     fn unix_ms(&self) -> u64 {
-        holdfast_replicator::runtime::clock::unix_ms()
+        holdfast_system::clock::unix_ms()
     }
 
     fn horizon_unix_ms(&self, period_ms: u64) -> u64 {

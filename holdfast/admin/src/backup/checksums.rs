@@ -8,8 +8,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_recordings::deletions::digest;
+use holdfast_system::safe_path::RootedPath;
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 

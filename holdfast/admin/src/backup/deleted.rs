@@ -13,16 +13,16 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_status::words;
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
-use holdfast_beneath::{RootedPath, is_too_deep};
 use holdfast_config::Config;
 use holdfast_config::recordings::Archive;
+use holdfast_health::status::words;
 use holdfast_proto::recordings::retention_client::RetentionClient;
 use holdfast_proto::recordings::{Attributes, DeletionsRequest};
 use holdfast_recordings::RecordingId;
 use holdfast_recordings::deletions::{self, Deletion, digest, identity};
+use holdfast_system::escape;
+use holdfast_system::safe_path::{RootedPath, is_too_deep};
 use rustix::fs::{OFlags, RenameFlags};
 use tonic::transport::Channel;
 

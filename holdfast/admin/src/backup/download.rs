@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use holdfast_status::words;
-use holdfast_logging::escape;
 use anyhow::{Context, Result, bail, ensure};
-use holdfast_beneath::RootedPath;
+use holdfast_health::status::words;
+use holdfast_system::escape;
 use holdfast_system::program::Output;
+use holdfast_system::safe_path::RootedPath;
 use rustix::fs::RenameFlags;
 
 use super::origin::{ENTRIES, LARGE_ATTRIBUTES, TREE};
 use super::repository::{Entry, literal};
 use super::{Backup, Repository, SNAPSHOT, checksums, site};
-use crate::restore::{DATABASE_MARKERS, Extent, Rules, Selection, aside};
 use crate::Observer;
+use crate::restore::{DATABASE_MARKERS, Extent, Rules, Selection, aside};
 
 /// The most patterns that one run of restic gets, which keeps its command line short.
 const PATTERNS_MAX: usize = 500;

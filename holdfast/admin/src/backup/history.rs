@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use holdfast_monitoring::clock::Clock;
 use anyhow::{Result, ensure};
-use holdfast_status::backups::{Check, State, UnsavedPassword};
+use holdfast_health::status::backups::{Check, State, UnsavedPassword};
+use holdfast_monitoring::clock::Clock;
 use serde::{Deserialize, Serialize};
 
 use super::origin::NUMBER;

@@ -11,15 +11,15 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_status::words;
-use holdfast_proto::backups::{CarriedHold, CarriedList, ExportRequest, ImportRequest};
-use holdfast_logging::escape;
-use holdfast_proto::backups::holds_client::HoldsClient;
 use anyhow::{Context as _, Result, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_config::Config;
+use holdfast_health::status::words;
+use holdfast_proto::backups::holds_client::HoldsClient;
+use holdfast_proto::backups::{CarriedHold, CarriedList, ExportRequest, ImportRequest};
 use holdfast_recordings::carried;
+use holdfast_system::escape;
 use holdfast_system::program::Output;
+use holdfast_system::safe_path::RootedPath;
 use prost::Message as _;
 use tonic::Code;
 

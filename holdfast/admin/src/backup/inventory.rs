@@ -8,10 +8,10 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use holdfast_config::defaults::SET_ASIDE;
-use holdfast_logging::escape;
 use anyhow::Result;
-use holdfast_beneath::{RootedPath, Walk, is_too_deep};
+use holdfast_config::defaults::SET_ASIDE;
+use holdfast_system::escape;
+use holdfast_system::safe_path::{RootedPath, Walk, is_too_deep};
 
 use super::repository::literal;
 use crate::import::attributes;

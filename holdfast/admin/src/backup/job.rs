@@ -12,11 +12,11 @@ use std::collections::HashSet;
 use std::ffi::OsString;
 use std::path::Path;
 
-use holdfast_config::defaults::SET_ASIDE;
-use holdfast_status::words;
 use anyhow::{Context, Result, ensure};
-use holdfast_beneath::RootedPath;
-use holdfast_status::backups::{AppendOnly, LastBackup};
+use holdfast_config::defaults::SET_ASIDE;
+use holdfast_health::status::backups::{AppendOnly, LastBackup};
+use holdfast_health::status::words;
+use holdfast_system::safe_path::RootedPath;
 
 use super::download::ensure_whole;
 use super::history::History;
@@ -26,8 +26,8 @@ use super::origin::{COMPLETE, ENTRIES, FILE_SYSTEM, INCOMPLETE, KEEP, LARGE_ATTR
 use super::repository::literal;
 use super::state::Records;
 use super::{Backup, Failed, Repository, SNAPSHOT, SiteFiles, prune};
-use crate::observer::Silent;
 use crate::Observer;
+use crate::observer::Silent;
 
 /// The exit code with which newer restic releases report that another process has a lock.
 const LOCKED: u8 = 11;

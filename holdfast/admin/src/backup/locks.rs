@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_logging::escape;
 use anyhow::Result;
+use holdfast_system::escape;
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 

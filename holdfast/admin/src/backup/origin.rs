@@ -16,11 +16,10 @@ use std::collections::HashSet;
 use std::fmt;
 
 use holdfast_monitoring::clock::Clock;
-use holdfast_logging::escape;
 use holdfast_monitoring::events::time;
+use holdfast_system::escape;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Deserializer, de};
-
 
 // The tags of a backup, or their prefixes. `docs/internals/formats.md` explains them.
 pub(super) const COMPLETE: &str = "complete";

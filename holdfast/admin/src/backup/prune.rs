@@ -3,8 +3,8 @@
 
 use std::collections::HashSet;
 
-use holdfast_status::words;
 use anyhow::{Result, ensure};
+use holdfast_health::status::words;
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 

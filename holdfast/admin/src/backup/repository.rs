@@ -10,12 +10,11 @@ use std::path::Path;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use holdfast_logging::escape;
 use anyhow::{Context, Result, anyhow, ensure};
 use holdfast_host::ANSWER_WITHIN;
 use holdfast_system::processes::Process;
 use holdfast_system::program::{self, Ended, Output};
-use holdfast_system::{Limit, Program};
+use holdfast_system::{Limit, Program, escape};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

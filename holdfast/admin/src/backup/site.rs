@@ -8,22 +8,22 @@ use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use holdfast_status::Record;
-use holdfast_host::local_directories::{binds, links};
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
-use holdfast_beneath::RootedPath;
 use holdfast_config::recordings::Archive;
 use holdfast_config::{Config, UnitControl, text};
+use holdfast_health::status::Record;
+use holdfast_health::status::view::Cluster;
+use holdfast_host::local_directories::{binds, links};
 use holdfast_proto::control::ListClassesRequest;
-use holdfast_status::view::Cluster;
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 use serde::{Deserialize, Serialize};
 
 use super::{Backup, Repository};
+use crate::Observer;
 use crate::client::{ANSWER_WITHIN, Daemon, block_on};
 use crate::nodes::Nodes;
 use crate::restore::SavedClasses;
-use crate::Observer;
 
 /// The name of the site directory, at the top of the backup.
 pub(super) const DIRECTORY: &str = "holdfast-site";

@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use holdfast_status::words;
-use holdfast_monitoring::clock::Clock;
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_beneath::RootedPath;
+use holdfast_health::status::words;
+use holdfast_monitoring::clock::Clock;
+use holdfast_system::escape;
 use holdfast_system::program::Output;
+use holdfast_system::safe_path::RootedPath;
 use rustix::fs::{FlockOperation, RenameFlags};
 
 use super::deleted::Filter;
@@ -23,9 +23,9 @@ use super::download::download_with_empty;
 use super::holds::Holds;
 use super::origin::now;
 use super::{Backup, Failed, Repository, SNAPSHOT, check_room, checksums, site, site::Site};
+use crate::Observer;
 use crate::import::attributes;
 use crate::restore::{DATABASE_MARKERS, Extent, Rules, Selection, aside};
-use crate::Observer;
 
 /// The name of the work directory, or its suffix. See `Standalone::directories`.
 const WORK: &str = ".holdfast-restore";
@@ -134,7 +134,7 @@ impl Standalone<'_> {
     /// Returns the target and the work directory. The latter is next to the target, or inside it if the target is a
     /// volume of its own, so that files can be moved by renaming them.
     fn directories(&self) -> Result<(RootedPath, RootedPath)> {
-        let path = holdfast_beneath::resolve(self.to)?;
+        let path = holdfast_system::safe_path::resolve(self.to)?;
         let parent = RootedPath::open_root(path.parent().context("expected a directory other than /")?)
             .context("opening its parent")?;
         let target = parent.join(path.file_name().unwrap_or_default());

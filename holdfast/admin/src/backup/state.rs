@@ -6,11 +6,11 @@
 use std::path::Path;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
+use anyhow::{Context as _, Result};
+use holdfast_health::status::backups::{Check, State};
+use holdfast_health::status::view::Cluster;
 use holdfast_proto::backups::jobs_client::JobsClient;
 use holdfast_proto::backups::{self, TurnRequest};
-use anyhow::{Context as _, Result};
-use holdfast_status::backups::{Check, State};
-use holdfast_status::view::Cluster;
 use tokio::sync::oneshot;
 use tonic::Code;
 

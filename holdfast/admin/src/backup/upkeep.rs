@@ -10,10 +10,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_status::words;
-use holdfast_monitoring::clock::Clock;
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_status::backups::{AppendOnly, Attempts, Check, Prune, Share, State};
+use holdfast_health::status::backups::{AppendOnly, Attempts, Check, Prune, Share, State};
+use holdfast_health::status::words;
+use holdfast_monitoring::clock::Clock;
 use serde::{Deserialize, Serialize};
 
 use super::locks::{self, Need};

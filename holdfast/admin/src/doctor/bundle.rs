@@ -9,15 +9,14 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_config::preflight::files::find_program;
-use holdfast_monitoring::clock::Clock;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use holdfast_config::preflight::files::find_program;
 use holdfast_config::redact::Redactor;
 use holdfast_config::text;
-use holdfast_logging::escape;
+use holdfast_monitoring::clock::Clock;
 use holdfast_system::program::Output;
-use holdfast_system::{Limit, Program};
+use holdfast_system::{Limit, Program, escape};
 use tempfile::NamedTempFile;
 
 use super::finding::Report;

@@ -8,12 +8,12 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use holdfast_config::preflight::files::existing_ancestor;
-use holdfast_status::words::bytes;
 use holdfast_config::{Store, Timers};
+use holdfast_health::status::words::bytes;
 use holdfast_host::preflight::store_file_system;
-use holdfast_logging::escape;
-use holdfast_replicator::runtime::clock::boottime;
 use holdfast_storage::types::{BLOCK, MAX_FILE};
+use holdfast_system::clock::boottime;
+use holdfast_system::escape;
 use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_setfl, statvfs};
 
 use super::finding::{Check, Finding};

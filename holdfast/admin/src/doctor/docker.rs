@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use holdfast_config::preflight::docker_socket;
 use holdfast_config::preflight::files::find_program;
-use holdfast_status::words;
 use holdfast_config::{Config, UnitControl};
+use holdfast_health::status::words;
 use holdfast_host::preflight::compose::remarks;
-use holdfast_logging::escape;
 use holdfast_system::docker::Compose;
+use holdfast_system::escape;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 

@@ -1,10 +1,9 @@
 //! The result of one of the doctor's checks, and the report of all results as text or JSON.
 
-use holdfast_status::words::count;
-use holdfast_logging::escape::printable;
+use holdfast_health::status::words::count;
+use holdfast_system::escape::printable;
 use serde::Serialize;
 use serde_json::{Value, json};
-
 
 const COLUMNS: usize = 100;
 /// The width of the problems that other commands print among their own lines.

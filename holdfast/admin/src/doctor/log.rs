@@ -1,8 +1,8 @@
 //! Reports how long an outage the replicated log covers. A node that is down for longer cannot catch up from the log,
 //! and needs a resync.
 
-use holdfast_status::view::Cluster;
-use holdfast_status::words::duration;
+use holdfast_health::status::view::Cluster;
+use holdfast_health::status::words::duration;
 
 use super::finding::{Check, Finding};
 use super::node::Node;

@@ -7,12 +7,12 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use holdfast_status::words;
-use holdfast_host::local_directories::{binds, links};
-use holdfast_logging::escape;
 use holdfast_config::Config;
+use holdfast_health::status::words;
 use holdfast_host::files::entries;
+use holdfast_host::local_directories::{binds, links};
 use holdfast_host::shell_line;
+use holdfast_system::escape;
 
 use super::Node;
 use super::finding::Finding;

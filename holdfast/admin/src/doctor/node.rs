@@ -5,12 +5,13 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
 use holdfast_config::{Config, Review, Severity, defaults, settings};
+use holdfast_health::status as report;
+use holdfast_health::status::assess;
 use holdfast_host::preflight;
-use holdfast_logging::escape;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::diagnostics::LocateRequest;
 use holdfast_proto::diagnostics::diagnostics_client::DiagnosticsClient;
-use holdfast_status::{self as report, assess};
+use holdfast_system::escape;
 use rustix::fs::Access;
 use rustix::io::Errno;
 
@@ -145,9 +146,9 @@ impl Node {
         };
         let finding = |problem: report::Problem| {
             let status = match problem.severity {
-                report::Severity::Info => return None,
-                report::Severity::Warning => Status::Warning,
-                report::Severity::Critical => Status::Failed,
+                holdfast_health::catalog::Severity::Info => return None,
+                holdfast_health::catalog::Severity::Warning => Status::Warning,
+                holdfast_health::catalog::Severity::Critical => Status::Failed,
             };
             let advice = format!("{} See `{}` in docs/problems.md.", problem.advice, problem.id);
             Some(CLUSTER.finding(status, problem.summary, advice.trim_start()))

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use holdfast_host::exposure;
 use holdfast_host::files::entries;
-use holdfast_logging::escape;
+use holdfast_system::escape;
 
 use super::Node;
 use super::finding::{Finding, SECURITY};

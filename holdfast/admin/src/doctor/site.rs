@@ -1,10 +1,10 @@
 //! Finds what a cluster with a PBX, a *site*, still lacks: suitable timers, alerts and backups. `holdfast migrate`
 //! prints this at its end, and `holdfast doctor` repeats it.
 
-use holdfast_status::{Key, jobs};
 use holdfast_config::{Config, Timers, monitoring};
+use holdfast_health::status::view::Cluster;
+use holdfast_health::status::{Key, jobs};
 use holdfast_proto::control::ClusterStatus;
-use holdfast_status::view::Cluster;
 
 use super::Node;
 use super::finding::{Finding, SITE};

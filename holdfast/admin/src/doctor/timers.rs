@@ -2,8 +2,8 @@
 //! paused, as a virtual machine may. It also reports whether a hold is set.
 
 use holdfast_config::Timers;
+use holdfast_health::status::words::seconds;
 use holdfast_monitoring::events::kind;
-use holdfast_status::words::seconds;
 use serde_json::Value;
 
 use super::finding::{Check, Finding};

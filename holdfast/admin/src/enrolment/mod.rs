@@ -10,10 +10,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_monitoring::clock::Stopwatch;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::{Config, Node, tls};
 use holdfast_host::files;
+use holdfast_monitoring::clock::Stopwatch;
 use holdfast_proto::setup::{EnrolAnswer, EnrolRequest};
 use prost::Message;
 use rcgen::{KeyPair, PublicKeyData as _, SubjectPublicKeyInfo};

@@ -5,7 +5,6 @@ use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use holdfast_logging::escape;
 use anyhow::{Context, bail};
 use holdfast_storage::apply::Applier;
 use holdfast_storage::disk::Disk;
@@ -19,7 +18,7 @@ use holdfast_storage::open::{self, Opened};
 use holdfast_storage::read_only::{CowDisk, CowMeta};
 use holdfast_storage::store::Store;
 use holdfast_storage::types::{Ino, LogIndex};
-
+use holdfast_system::escape;
 
 pub(crate) type ReadOnlyDisk = CowDisk<RealDisk>;
 pub(crate) type ReadOnlyMeta = CowMeta<Rocks>;

@@ -11,13 +11,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use holdfast_logging::escape;
 use anyhow::Context;
-use holdfast_beneath::{Node, RootedPath, TooDeep, is_too_deep};
 use holdfast_storage::error::chain;
 use holdfast_storage::meta::record::{Child, Inode, Xattrs};
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{BLOCK, Ino, Time};
+use holdfast_system::escape;
+use holdfast_system::safe_path::{Node, RootedPath, TooDeep, is_too_deep};
 use rustix::fs::{FileType, Timespec, Timestamps};
 
 use super::stopped_store::ReadOnlyStore;

@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 
-use holdfast_beneath::{Node, RootedPath};
+use holdfast_system::safe_path::{Node, RootedPath};
 use rustix::fs::{Timespec, Timestamps};
 
 use super::{MARK, VOLUME};

@@ -9,8 +9,8 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 
-use holdfast_logging::escape;
-use holdfast_beneath::{Node, RootedPath};
+use holdfast_system::escape;
+use holdfast_system::safe_path::{Node, RootedPath};
 use rustix::fs::{FileType, RenameFlags};
 
 use super::attributes::{self, Attributes, is_copied};

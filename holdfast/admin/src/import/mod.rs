@@ -19,14 +19,14 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use holdfast_logging::escape;
-use holdfast_beneath::RootedPath;
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 use rustix::fs::OFlags;
 
 pub(crate) use pass::{DeepPaths, Exclusions, measure};
 
-use crate::error::{Error, Result};
 use crate::Observer;
+use crate::error::{Error, Result};
 
 /// The extended attribute that marks the target of an import until its final pass has succeeded. Its value is the
 /// source's path and inode number. The number tells the source apart from an empty mount point at the same path.

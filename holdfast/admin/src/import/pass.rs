@@ -15,12 +15,12 @@ use std::sync::{Mutex, OnceLock};
 use std::thread;
 use std::time::Duration;
 
-use holdfast_monitoring::clock::Clock;
-use holdfast_logging::escape;
-use holdfast_status::words::bytes as amount;
 use anyhow::{Context, bail};
 use crossbeam_channel::{Receiver, Sender, after, bounded};
-use holdfast_beneath::{RootedPath, TooDeep, Walk, is_too_deep};
+use holdfast_health::status::words::bytes as amount;
+use holdfast_monitoring::clock::Clock;
+use holdfast_system::escape;
+use holdfast_system::safe_path::{RootedPath, TooDeep, Walk, is_too_deep};
 
 use super::inode::INCOMPLETE;
 use super::progress::Progress;

@@ -5,10 +5,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use holdfast_status::words;
+use holdfast_health::status::words;
 use holdfast_monitoring::clock::Stopwatch;
-use holdfast_logging::escape;
-use holdfast_beneath::RootedPath;
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 
 use crate::Observer;
 

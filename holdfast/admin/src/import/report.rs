@@ -7,10 +7,9 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use holdfast_logging::escape;
-use holdfast_status::words::{bytes, count};
-use holdfast_beneath::RootedPath;
-
+use holdfast_health::status::words::{bytes, count};
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 
 /// The most problems, and the most notes, that are printed. The report file has all.
 const SHOWN: usize = 10;

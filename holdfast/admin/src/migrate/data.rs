@@ -7,14 +7,14 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use holdfast_status::words;
-use holdfast_host::old_data::{aside, is_occupied};
-use holdfast_config::{Config, service_files};
-use holdfast_logging::escape;
-use holdfast_host::local_directories::{binds, links};
 use anyhow::{Context as _, Result};
 use holdfast_config::preflight::files::is_linked;
+use holdfast_config::{Config, service_files};
+use holdfast_health::status::words;
+use holdfast_host::local_directories::{binds, links};
 use holdfast_host::mounts;
+use holdfast_host::old_data::{aside, is_occupied};
+use holdfast_system::escape;
 use serde::{Deserialize, Serialize};
 
 use super::{Facts, parents};

@@ -4,11 +4,10 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use holdfast_logging::escape;
 use holdfast_config::{Config, UnitControl};
 use holdfast_host::preflight::compose;
-use holdfast_system::mounts;
 use holdfast_system::processes::{Process, examples};
+use holdfast_system::{escape, mounts};
 
 use super::old_pbx::OldPbx;
 use super::users::{self, User};

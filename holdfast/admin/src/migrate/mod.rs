@@ -14,10 +14,10 @@ pub mod parents;
 pub mod projects;
 pub(crate) mod users;
 
-pub use named_files::is_shared;
-pub use named_files::Need;
-pub use named_files::Common;
 pub use data::Data;
+pub use named_files::Common;
+pub use named_files::Need;
+pub use named_files::is_shared;
 
 /// What this node's disk and configuration show about the directory that is to be migrated.
 #[derive(Debug, Clone, Copy, Default)]

@@ -9,16 +9,15 @@ use std::io::{Read as _, Seek as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use holdfast_status::words;
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_config::{Compose, Unit, UnitControl};
+use holdfast_health::status::words;
 use holdfast_host::likeness::{describe_image, with_engine};
 use holdfast_host::services::{self, FREEPBX, properties, with_triggers};
 use holdfast_host::{ANSWER_WITHIN, output, run};
 use holdfast_proto::setup::Image;
 use holdfast_system::program::Output;
-use holdfast_system::{Limit, Program, docker, systemctl};
+use holdfast_system::{Limit, Program, docker, escape, systemctl};
 use serde::{Deserialize, Serialize};
 
 use super::users::{self, User};

@@ -37,7 +37,7 @@ pub fn users(units: &[Unit], named: &[&str]) -> BTreeSet<u32> {
 /// `users`. For a directory that does not exist yet, the owner of its nearest existing ancestor counts. A path with
 /// `..` is never accepted.
 pub fn is_of_pbx(directory: &Path, places: &[&str], users: &BTreeSet<u32>) -> bool {
-    let Ok(real) = holdfast_beneath::resolve(directory) else {
+    let Ok(real) = holdfast_system::safe_path::resolve(directory) else {
         return false;
     };
     let is_owned = existing_ancestor(&real)

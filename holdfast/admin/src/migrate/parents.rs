@@ -3,9 +3,9 @@
 use std::io;
 use std::path::Path;
 
-use holdfast_beneath::RootedPath;
 use holdfast_config::link_target;
 use holdfast_system::directories::create_like;
+use holdfast_system::safe_path::RootedPath;
 
 /// Gives each directory above the copy the owner and mode of its original, so the same users can pass through it.
 pub fn create_parents(mount: &Path, directory: &Path) -> io::Result<()> {

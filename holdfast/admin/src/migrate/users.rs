@@ -9,11 +9,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
 use holdfast_host::mounts::{self, Mount};
+use holdfast_system::escape;
 use holdfast_system::processes::{Cgroups, Process};
-
 
 /// A process that uses a directory. It is not a user account.
 pub(crate) struct User {

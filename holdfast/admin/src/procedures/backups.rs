@@ -7,19 +7,18 @@
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_status::Key;
-use holdfast_host::local_directories::binds;
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, text};
+use holdfast_health::status::Key;
+use holdfast_health::status::view::Cluster;
 use holdfast_host::backups::{PASSWORD_FILE, assignment, keep_password, restic};
+use holdfast_host::local_directories::binds;
 use holdfast_host::{ANSWER_WITHIN, SETTINGS_FILE};
 use holdfast_proto::setup::BackupSettings;
 use holdfast_proto::setup::backup_settings::Stage;
-use holdfast_status::view::Cluster;
 use holdfast_system::program::Output;
-use holdfast_system::{Limit, Program};
+use holdfast_system::safe_path::RootedPath;
+use holdfast_system::{Limit, Program, escape};
 use serde::{Deserialize, Serialize};
 
 use super::session::Session;

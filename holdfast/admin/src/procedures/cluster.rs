@@ -6,16 +6,17 @@
 
 use std::time::Duration;
 
-use holdfast_status::{Kind, Key, Owner};
-use holdfast_status::absence::{Absence, Obstacle};
 use anyhow::{Result, bail, ensure};
 use holdfast_config::settings;
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::absence::{Absence, Obstacle};
+use holdfast_health::status::view::Cluster;
+use holdfast_health::status::{Key, Owner};
 use holdfast_host::procedures::Files;
 use holdfast_proto::configure::coordinator_client::CoordinatorClient;
 use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, DiffRequest};
 use holdfast_proto::control::{OrderRequest, Orders, Role, SwitchoverRequest};
 use holdfast_proto::setup::RestartRequest;
-use holdfast_status::view::Cluster;
 
 use super::Context;
 use crate::client::block_on;

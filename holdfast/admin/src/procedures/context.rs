@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use holdfast_monitoring::clock::Stopwatch;
 use anyhow::{Result, anyhow, ensure};
 use holdfast_config::Config;
 use holdfast_host::procedures::{Files, Request};
+use holdfast_monitoring::clock::Stopwatch;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::failover::DrillResult;
 

@@ -6,11 +6,12 @@
 
 use std::time::Duration;
 
-use holdfast_status::{Kind, Key};
 use anyhow::{Result, bail, ensure};
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::Key;
+use holdfast_health::status::view::{Cluster, Node};
 use holdfast_proto::failover::drill_client::DrillClient;
 use holdfast_proto::failover::{DrillRequest, DrillResult};
-use holdfast_status::view::{Cluster, Node};
 use serde::{Deserialize, Serialize};
 
 use super::record::Job;

@@ -3,18 +3,18 @@
 
 use std::ffi::OsString;
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_config::text;
 use holdfast_host::migration;
 use holdfast_proto::control::SharedFile;
+use holdfast_system::escape;
 use serde::{Deserialize, Serialize};
 
 use super::session::Session;
 use super::{Context, Ended, record, setup};
+use crate::install;
 use crate::outcome::State;
 use crate::runner::{Action, Check, Procedure, Step};
-use crate::install;
 
 pub const NAME: &str = "join";
 /// This file next to the configuration lets the machine repeat its requests until it has started.

@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use holdfast_status::{End, Owner};
-use holdfast_monitoring::clock::{Clock, Stopwatch};
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, bail};
+use holdfast_health::status::view::Cluster;
+use holdfast_health::status::{End, Owner};
 use holdfast_host::procedures::{Files, Request};
+use holdfast_monitoring::clock::{Clock, Stopwatch};
 use holdfast_proto::control::Orders;
 use holdfast_proto::snapshot::backups_client::BackupsClient;
 use holdfast_proto::snapshot::record_request::Fact;
 use holdfast_proto::snapshot::{FinishedCommand, RecordRequest};
-use holdfast_status::view::Cluster;
+use holdfast_system::escape;
 
 use super::record::{Job, Process, Record};
 use super::watchdog::Watchdog;
@@ -20,8 +20,8 @@ use super::{Context, backups, cluster, migrate};
 use crate::client::{ANSWER_WITHIN, block_on};
 use crate::nodes::Nodes;
 use crate::outcome::{POLL, State, every_node_ready};
-use crate::runner::{Action, Check, KnownEnd, Procedure, System};
 use crate::pbx;
+use crate::runner::{Action, Check, KnownEnd, Procedure, System};
 
 /// A daemon that has just started needs a moment to reach its peers.
 const QUORUM_WITHIN: Duration = Duration::from_secs(5);

@@ -1,10 +1,10 @@
 //! The record: the JSON file in which a procedure is stored, with the data that its steps need. Later releases read it,
 //! so no field or variant may be renamed.
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
+use holdfast_health::status::procedures::Progress;
 use holdfast_host::procedures::Files;
-use holdfast_status::procedures::Progress;
+use holdfast_system::escape;
 use serde::{Deserialize, Serialize};
 
 use super::{backups, drill, join, leave, migrate, restart, restore, setup, upgrade};

@@ -7,13 +7,13 @@
 use std::fs::File;
 use std::time::Duration;
 
-use holdfast_status::{End, words};
-use holdfast_monitoring::clock::{Clock, Stopwatch};
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, anyhow, ensure};
+use holdfast_health::status::view::Cluster;
+use holdfast_health::status::{End, words};
 use holdfast_host::procedures::{Files, Request};
+use holdfast_monitoring::clock::{Clock, Stopwatch};
 use holdfast_proto::snapshot::FinishedCommand;
-use holdfast_status::view::Cluster;
+use holdfast_system::escape;
 
 use super::live::{Live, pause};
 use super::record::{Job, Record};

@@ -4,13 +4,13 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use holdfast_status::words;
-use holdfast_monitoring::clock::Clock;
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use holdfast_health::status::view::Cluster;
+use holdfast_health::status::words;
 use holdfast_host::procedures::Request;
+use holdfast_monitoring::clock::Clock;
 use holdfast_proto::control::SharedFile;
-use holdfast_status::view::Cluster;
+use holdfast_system::escape;
 use serde::{Deserialize, Serialize};
 
 use super::record::Record;
@@ -18,10 +18,10 @@ use super::session::Session;
 use super::{Context, Ended, cluster, record};
 use crate::authority::Authority;
 use crate::enrolment::Server;
+use crate::install;
 use crate::nodes::Nodes;
 use crate::outcome::{State, Waiter};
 use crate::runner::{Action, Check, Procedure, Step};
-use crate::install;
 
 pub const NAME: &str = "setup";
 /// How long to wait until all nodes are ready. The first start of a profile's PBX creates its database.

@@ -3,10 +3,10 @@
 //! An abort or a Ctrl-C leaves a request in a file, which the process that runs the procedure reads. If no process runs
 //! it, `continue` and `abort` take its lock and work from its record, the file with its steps and their progress.
 
-use holdfast_status::End;
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_health::status::End;
+use holdfast_health::status::view::Cluster;
 use holdfast_host::procedures::{Files, OLD_MIGRATION_MARKER, Request};
-use holdfast_status::view::Cluster;
 
 use super::record::Record;
 use super::session::{Session, advice, wait_until_unlisted};

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use holdfast_status::Key;
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_health::status::Key;
+use holdfast_health::status::view::Cluster;
 use holdfast_proto::software::AcceptRequest;
 use holdfast_proto::software::software_client::SoftwareClient;
-use holdfast_status::view::Cluster;
 use serde::{Deserialize, Serialize};
 
 use super::session::Session;

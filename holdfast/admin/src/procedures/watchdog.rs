@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use holdfast_status::words;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use holdfast_health::status::words;
 use holdfast_host::procedures::{Files, Request};
 use rustix::time::{ClockId, clock_gettime};
 

@@ -5,9 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
-use holdfast_config::binds::resolve_parent;
 use anyhow::{Result, bail};
 use holdfast_config::ClassRule;
+use holdfast_config::binds::resolve_parent;
 use holdfast_host::{ANSWER_WITHIN, files};
 use holdfast_proto::control::SharedFile;
 use holdfast_system::{Limit, Program};

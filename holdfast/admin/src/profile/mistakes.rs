@@ -4,9 +4,9 @@
 
 use std::path::Path;
 
-use holdfast_logging::escape;
 use anyhow::{Result, anyhow, bail};
 use holdfast_config::{ConfigError, defaults};
+use holdfast_system::escape;
 
 use super::{Profile, units};
 

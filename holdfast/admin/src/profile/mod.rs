@@ -18,12 +18,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use holdfast_status::words;
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::{ClassRule, Config, Unit, nesting, text};
+use holdfast_health::status::words;
 use holdfast_host::profiles::{self, Record, built_in};
 use holdfast_proto::control::SharedFile;
+use holdfast_system::escape;
 use serde::Deserialize;
 
 pub use self::dependencies::CERTBOT;

@@ -9,9 +9,9 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::{Unit, UnitControl};
+use holdfast_health::status::words;
 use holdfast_host::databases::{self, MYSQL_DATA};
 use holdfast_host::services;
-use holdfast_status::words;
 use holdfast_system::systemctl;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table};
 

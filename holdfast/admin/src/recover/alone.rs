@@ -3,10 +3,10 @@
 
 use std::io::ErrorKind;
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_config::{Config, Node, same_network};
 use holdfast_host::preflight::network::{connect, interfaces, is_local};
+use holdfast_system::escape;
 
 use crate::client::block_on;
 use crate::install;

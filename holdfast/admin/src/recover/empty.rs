@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use holdfast_config::Config;
+use holdfast_health::status::view::Cluster;
 use holdfast_proto::recovery::ConfirmRequest;
 use holdfast_proto::recovery::founding_client::FoundingClient;
-use holdfast_status::view::Cluster;
 
 use super::Recovery;
 use crate::client::{ANSWER_WITHIN, Daemon, block_on};

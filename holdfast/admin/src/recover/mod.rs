@@ -11,17 +11,17 @@ mod statement;
 use std::fs::File;
 use std::io::Write as _;
 
-use holdfast_replicator::node::record_confirmation;
-use holdfast_monitoring::clock::Clock;
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_config::Config;
+use holdfast_monitoring::clock::Clock;
+use holdfast_replicator::node::record_confirmation;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::open::{self, Opened, recover};
 use holdfast_storage::resync::is_copying;
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::LogIndex;
+use holdfast_system::escape;
 use rand::RngExt as _;
 use serde_json::{Value, json};
 

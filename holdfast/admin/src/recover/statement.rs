@@ -1,17 +1,17 @@
 //! The texts that the operator sees before and after `holdfast recover`.
 
-use holdfast_status::words;
-use holdfast_monitoring::clock::Clock;
-use holdfast_host::paths::path;
-use holdfast_logging::escape;
-use holdfast_host::last_heard::LastHeard;
-use holdfast_storage::open::kept::last_change_of;
 use holdfast_config::Config;
+use holdfast_health::status::words;
+use holdfast_host::last_heard::LastHeard;
+use holdfast_host::paths::path;
+use holdfast_monitoring::clock::Clock;
 use holdfast_replicator::node::last_changed::last_changed;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::meta::rocks::Rocks;
+use holdfast_storage::open::kept::last_change_of;
 use holdfast_storage::open::{Opened, recover};
 use holdfast_storage::types::Ino;
+use holdfast_system::escape;
 
 use super::Found;
 use crate::kept;

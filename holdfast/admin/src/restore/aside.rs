@@ -8,8 +8,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use holdfast_config::defaults::SET_ASIDE;
-use holdfast_logging::escape;
-use holdfast_beneath::{RootedPath, Walk};
+use holdfast_system::escape;
+use holdfast_system::safe_path::{RootedPath, Walk};
 use rustix::fs::RenameFlags;
 
 use crate::classes::CLASS;

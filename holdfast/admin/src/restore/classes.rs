@@ -8,16 +8,16 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
-use holdfast_config::defaults::SET_ASIDE;
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
-use holdfast_beneath::RootedPath;
+use holdfast_config::defaults::SET_ASIDE;
 use holdfast_proto::control::{Classes, GivenClass};
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 use serde::{Deserialize, Serialize};
 
 use super::{Comparison, Extent, Selection, aside};
-use crate::classes::{CLASS, apply_below};
 use crate::Observer;
+use crate::classes::{CLASS, apply_below};
 
 /// The classes that were set by hand, by the escaped paths of their directories. A directory precedes those below it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -12,16 +12,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use holdfast_config::defaults::SET_ASIDE;
-use holdfast_logging::escape;
 use anyhow::{Context, Result, ensure};
-use holdfast_beneath::{RootedPath, TooDeep, is_too_deep};
+use holdfast_config::defaults::SET_ASIDE;
 use holdfast_proto::control::Classes;
+use holdfast_system::escape;
+use holdfast_system::safe_path::{RootedPath, TooDeep, is_too_deep};
 use rustix::fs::{OFlags, RenameFlags};
 
 use super::{Action, DATABASE_MARKERS, Extent, Plan, Selection, aside};
-use crate::import::{self, DeepPaths, Exclusions};
 use crate::Observer;
+use crate::import::{self, DeepPaths, Exclusions};
 
 /// A recorder rewrites the sizes in this part of a WAV file when the call ends.
 const WAV_HEADER_BYTES: u64 = 512;

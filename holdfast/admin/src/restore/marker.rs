@@ -4,13 +4,13 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::path::Path;
 
-use holdfast_monitoring::clock::Clock;
-use holdfast_logging::escape;
-use holdfast_host::restore_marker::Origin;
 use anyhow::{Context as _, Result, bail};
-use holdfast_beneath::RootedPath;
 use holdfast_host::RESTORE_MARKER;
+use holdfast_host::restore_marker::Origin;
+use holdfast_monitoring::clock::Clock;
 use holdfast_proto::control::{ClusterStatus, NodeStatus};
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 use serde::{Deserialize, Serialize};
 
 use super::Selection;

@@ -7,11 +7,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 
-use holdfast_status::words;
-use holdfast_logging::escape;
-use holdfast_beneath::TooDeep;
+use holdfast_health::status::words;
 use holdfast_proto::control::Classes;
-
+use holdfast_system::escape;
+use holdfast_system::safe_path::TooDeep;
 
 /// The most subtrees that the summary names for each action.
 const SUBTREES_SHOWN: usize = 8;

@@ -3,10 +3,9 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
+use holdfast_system::escape;
 use serde::{Deserialize, Serialize};
-
 
 /// SQLite keeps parts of the database `NAME` in the files with these suffixes.
 const SIDE_FILES: [&str; 3] = ["-wal", "-shm", "-journal"];
@@ -42,7 +41,7 @@ fn covers(named: &str, path: &Path) -> bool {
 /// Checks a path that the operator has given, and returns it relative to the mount.
 fn relative(mount: &Path, given: &Path) -> Result<String> {
     let resolved = match given.is_absolute() && !given.starts_with(mount) {
-        true => holdfast_beneath::resolve(given)?,
+        true => holdfast_system::safe_path::resolve(given)?,
         false => given.to_owned(),
     };
     let parts = resolved.strip_prefix(mount).unwrap_or(&resolved).components();

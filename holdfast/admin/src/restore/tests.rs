@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use holdfast_config::defaults::SET_ASIDE;
-use holdfast_beneath::RootedPath;
+use holdfast_system::safe_path::RootedPath;
 use rand::prelude::*;
 
 use super::compare::Kind;

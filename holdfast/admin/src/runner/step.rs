@@ -8,8 +8,8 @@
 
 use std::time::Duration;
 
-use holdfast_status::Key;
-use holdfast_status::procedures::Progress;
+use holdfast_health::status::Key;
+use holdfast_health::status::procedures::Progress;
 use serde::{Deserialize, Serialize};
 
 use super::takeover::WithoutQuorum;

@@ -7,7 +7,7 @@
 //! 2. Only a quorum can tell that there is no such end, so without a quorum the record waits.
 //! 3. `setup`, `join` and `leave` do not wait, and neither does the undo of a migration, which starts the old PBX.
 
-use holdfast_status::End;
+use holdfast_health::status::End;
 
 /// What a node could learn about the last procedure of one kind that has ended on it.
 pub(crate) struct KnownEnd {

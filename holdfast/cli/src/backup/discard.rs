@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use holdfast_config::defaults::SET_ASIDE;
-use holdfast_status::words;
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use holdfast_admin::restore::aside;
 use holdfast_admin::restore::marker::{Marker, active_here, lock};
+use holdfast_config::defaults::SET_ASIDE;
+use holdfast_health::status::words;
+use holdfast_system::escape;
 
 use crate::local::Target;
 use crate::output::say;
@@ -41,7 +41,7 @@ impl Discard {
                 .collect::<Result<Vec<_>>>()?,
             false => vec![top.clone()],
         };
-        to_delete.sort_by_key(holdfast_beneath::RootedPath::path);
+        to_delete.sort_by_key(holdfast_system::safe_path::RootedPath::path);
         if let Some(name) = &self.restore {
             to_delete.retain(|path| path.relative().ends_with(name));
             ensure!(
@@ -69,7 +69,7 @@ impl Discard {
         let delete = || {
             to_delete
                 .iter()
-                .try_for_each(holdfast_beneath::RootedPath::remove_tree)?;
+                .try_for_each(holdfast_system::safe_path::RootedPath::remove_tree)?;
             if found.is_dir() && top.entries()?.next().is_none() {
                 top.remove_directory()?;
             }

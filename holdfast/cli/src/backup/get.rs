@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use holdfast_logging::escape;
 use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_admin::procedures::restore;
+use holdfast_system::escape;
 
 use super::restore::Restore;
 use crate::local::Target;

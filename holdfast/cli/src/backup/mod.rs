@@ -13,13 +13,13 @@ mod setup;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
-use holdfast_admin::backup::{Upkeep, check_releasable, self, Listed, Origin, Repository};
-use holdfast_status::words;
-use holdfast_admin::error::Result;
-use holdfast_host::SETTINGS_FILE;
 use clap::Subcommand;
+use holdfast_admin::backup::{self, Listed, Origin, Repository, Upkeep, check_releasable};
+use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
+use holdfast_admin::error::Result;
 use holdfast_config::defaults::CONFIG_FILE;
+use holdfast_health::status::words;
+use holdfast_host::SETTINGS_FILE;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::snapshot::backups_client::BackupsClient;
 use holdfast_proto::snapshot::record_request::Fact;

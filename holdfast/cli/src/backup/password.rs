@@ -1,8 +1,8 @@
 //! `holdfast backup confirm-password`: the operator shows that they have the password, which must outlive the nodes.
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_admin::procedures::backups::{confirm_password, password_in};
+use holdfast_system::escape;
 
 use crate::local::Target;
 use crate::output::say;

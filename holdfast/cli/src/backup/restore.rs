@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use holdfast_logging::escape::printable;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use holdfast_admin::backup::{Backup, Listed, Repository, Standalone};
 use holdfast_admin::procedures::Console as _;
 use holdfast_admin::procedures::restore;
+use holdfast_system::escape::printable;
 
 use crate::local::Target;
 use crate::output::complain;

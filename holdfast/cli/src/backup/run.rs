@@ -6,9 +6,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use holdfast_admin::backup::{Job, Occasion, self, Failed, SNAPSHOT, Source};
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
+use holdfast_admin::backup::{self, Failed, Job, Occasion, SNAPSHOT, Source};
 use holdfast_proto::snapshot::record_request::Fact;
 
 use super::{record, record_command, repository, settings, upkeep};

@@ -2,16 +2,16 @@
 
 use std::path::PathBuf;
 
-use holdfast_host::backups::PASSWORD_FILE;
-use holdfast_status::backups::{State as _, UnsavedPassword};
-use holdfast_logging::escape;
-use holdfast_status::view::Cluster;
-use holdfast_host::SETTINGS_FILE;
 use anyhow::Result;
 use clap::Args;
 use holdfast_admin::backup::{Origin, Repository};
 use holdfast_admin::procedures::Ended;
 use holdfast_admin::procedures::backups::{Job, NAME, calendar, installed_interval_s};
+use holdfast_health::status::backups::{State as _, UnsavedPassword};
+use holdfast_health::status::view::Cluster;
+use holdfast_host::SETTINGS_FILE;
+use holdfast_host::backups::PASSWORD_FILE;
+use holdfast_system::escape;
 
 use super::restore::Restore;
 use crate::local::Target;

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use holdfast_status::words::{bytes, count};
 use holdfast_admin::check::{self, Checked};
+use holdfast_health::status::words::{bytes, count};
 use serde_json::json;
 
 use crate::output::{Terminal, complain, print};

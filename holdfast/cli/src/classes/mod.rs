@@ -6,11 +6,11 @@ mod text;
 
 use std::path::{Path, PathBuf};
 
+use clap::{Args, Subcommand};
 use holdfast_admin::client::Daemon;
 use holdfast_admin::error::{Error, Result};
-use holdfast_logging::escape;
-use clap::{Args, Subcommand};
 use holdfast_proto::control::{Classes as Listed, ListClassesRequest};
+use holdfast_system::escape;
 
 use crate::local::{Target, block_on};
 use crate::output;
@@ -113,12 +113,12 @@ impl Classes {
 /// Reports the directory's class after a change. With `all`, it first applies that class to the existing contents,
 /// except for subdirectories that have a class of their own.
 fn report_and_apply_below(directory: &Path, all: bool, target: &Target) -> Result<()> {
-    let resolved =
-        holdfast_beneath::resolve(directory).map_err(|error| holdfast_admin::classes::explain(directory, error))?;
+    let resolved = holdfast_system::safe_path::resolve(directory)
+        .map_err(|error| holdfast_admin::classes::explain(directory, error))?;
     let class = read::class(&resolved)?;
     let text = if all {
         let own = list(target)?.given.iter().map(|given| given.inode).collect();
-        let top = holdfast_beneath::RootedPath::open_root(directory)
+        let top = holdfast_system::safe_path::RootedPath::open_root(directory)
             .map_err(|error| holdfast_admin::classes::explain(directory, error))?;
         let applied = holdfast_admin::classes::apply_below(&top, &class, &own, &output::Terminal)?;
         if let Some(too_deep) = applied.too_deep {
@@ -131,7 +131,7 @@ fn report_and_apply_below(directory: &Path, all: bool, target: &Target) -> Resul
         format!(
             "{}: class {class}, also applied to {} below it.\n",
             escape::path(directory),
-            holdfast_status::words::count(applied.changed, "inode")
+            holdfast_health::status::words::count(applied.changed, "inode")
         )
     } else {
         format!(

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use holdfast_admin::error::Result;
-use holdfast_logging::escape;
 use holdfast_admin::classes::{CLASS, explain};
+use holdfast_admin::error::Result;
 use holdfast_proto::control::Classes;
+use holdfast_system::escape;
 
 use super::text;
 

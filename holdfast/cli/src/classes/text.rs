@@ -4,12 +4,11 @@
 //! in `[classes]`, each with the class that its directory really has in `is`.
 
 use holdfast_monitoring::clock::Clock;
-use holdfast_logging::escape::{escape, printable};
 use holdfast_proto::control::{Classes, GivenClass};
 use holdfast_storage::meta::class::{Class, Close, Profile, Wait, is_call_record};
+use holdfast_system::escape::{escape, printable};
 use serde_json::json;
 use std::fmt::Write;
-
 
 fn change_waits(profile: Profile) -> &'static str {
     match profile.write {

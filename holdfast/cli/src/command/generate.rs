@@ -53,7 +53,7 @@ fn write(what: Kind, directory: &Path) -> std::io::Result<()> {
             fs::write(directory.join("cli.md"), reference())?;
             let page = directory.join("problems.md");
             if page.exists()
-                && let Some(text) = holdfast_catalog::with_problem_list(&fs::read_to_string(&page)?)
+                && let Some(text) = holdfast_health::catalog::with_problem_list(&fs::read_to_string(&page)?)
             {
                 fs::write(page, text)?;
             }

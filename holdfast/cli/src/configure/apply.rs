@@ -5,16 +5,16 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use holdfast_host::preflight::network::is_local;
-use holdfast_logging::escape::printable;
-use holdfast_admin::idle::Interrupts;
-use holdfast_admin::error::{Error, Result};
-use holdfast_status::view::Cluster;
 use clap::Args;
 use holdfast_admin::configure::{WITHIN, problems};
+use holdfast_admin::error::{Error, Result};
+use holdfast_admin::idle::Interrupts;
 use holdfast_admin::install;
 use holdfast_config::{Config, settings, text};
+use holdfast_health::status::view::Cluster;
+use holdfast_host::preflight::network::is_local;
 use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, Change, NodeOutcome, Prepared};
+use holdfast_system::escape::printable;
 
 use super::{change_lines, connect};
 use crate::interruption;

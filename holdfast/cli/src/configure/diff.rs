@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use holdfast_admin::error::Result;
-use holdfast_logging::escape::printable;
 use clap::Args;
+use holdfast_admin::error::Result;
 use holdfast_config::settings;
 use holdfast_proto::configure::{Change, DiffRequest, NodeSettings};
+use holdfast_system::escape::printable;
 use serde_json::{Value, json};
 
 use super::{change_lines, connect, unit_of, value};

@@ -5,17 +5,17 @@ mod diff;
 mod timers;
 mod update;
 
-use holdfast_admin::client::Daemon;
-use holdfast_logging::escape::printable;
-use holdfast_status::Kind;
-use holdfast_admin::error::Result;
-use holdfast_status::view::Cluster;
 use anyhow::{bail, ensure};
+use holdfast_admin::client::Daemon;
+use holdfast_admin::error::Result;
 use holdfast_admin::nodes::Nodes;
 use holdfast_config::{Config, Review};
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::view::Cluster;
 use holdfast_proto::configure::Change;
 use holdfast_proto::configure::coordinator_client::CoordinatorClient;
 use holdfast_proto::control::{ClusterStatus, Notice};
+use holdfast_system::escape::printable;
 use tonic::transport::Channel;
 
 use crate::local::Target;

@@ -3,10 +3,9 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use holdfast_status::words;
 use holdfast_config::same_network;
+use holdfast_health::status::words;
 use holdfast_system::{Limit, Program, interfaces};
-
 
 const RESOLVED_WITHIN: Duration = Duration::from_secs(3);
 

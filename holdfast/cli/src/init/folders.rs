@@ -5,10 +5,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use holdfast_config::monitoring::WEB_TOKEN;
-use holdfast_admin::error::{Error, Result};
 use holdfast_admin::authority::{Authority, Pair, addresses_of};
+use holdfast_admin::error::{Error, Result};
 use holdfast_admin::profile::Profile;
+use holdfast_config::monitoring::WEB_TOKEN;
 use holdfast_config::{Config, Node};
 
 use super::profile::{Placeholders, invalid};

@@ -9,13 +9,13 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_admin::error::{Error, Result};
-use holdfast_monitoring::clock::Clock;
-use holdfast_admin::authority::Authority;
 use clap::Args;
+use holdfast_admin::authority::Authority;
+use holdfast_admin::error::{Error, Result};
 use holdfast_admin::profile::Profile as Definition;
 use holdfast_config::defaults::{MIB, SOCKET};
 use holdfast_config::{Cluster, Config, ConfigError, Mount, Node, Priorities, Scrub, Store, Timers, Tls, Vip};
+use holdfast_monitoring::clock::Clock;
 
 use crate::output;
 pub(crate) use profile::Placeholders;
@@ -179,7 +179,7 @@ impl Init {
     /// Returns the instructions that the command prints at its end.
     fn next_steps(&self, nodes: &[Node]) -> Result<String> {
         let profile = self.profile.map(Profile::load).transpose()?;
-        let out = holdfast_logging::escape::path(&self.out);
+        let out = holdfast_system::escape::path(&self.out);
         let mut text = format!(
             "Created cluster {} in {out}, with a configuration directory for each node:\n",
             self.cluster
@@ -199,7 +199,7 @@ impl Init {
                     false => "Install the PBX on each server.",
                 })
             });
-            let lines: Vec<String> = step.lines().map(holdfast_logging::escape::printable).collect();
+            let lines: Vec<String> = step.lines().map(holdfast_system::escape::printable).collect();
             text += &format!("1. {}\n", lines.join("\n   "));
             "holdfast vip-agent"
         } else {

@@ -6,7 +6,6 @@ use holdfast_admin::error::{Error, Result};
 use holdfast_config::Node;
 use holdfast_config::Priorities;
 
-
 /// Parses one node, such as `n1=10.0.0.131`, `n1=10.0.0.131:7500`, `n1=fd00::1`, `n1=[fd00::1]:7500` or
 /// `n1=pbx1.example.com`.
 pub fn node(text: &str) -> Result<Node> {

@@ -5,10 +5,9 @@
 use std::net::IpAddr;
 use std::path::Path;
 
+use clap::ValueEnum;
 use holdfast_admin::error::{Error, Result};
 use holdfast_admin::profile::Profile as Definition;
-use clap::ValueEnum;
-
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Profile {
@@ -55,7 +54,10 @@ impl Profile {
 }
 
 fn describe(error: &anyhow::Error) -> String {
-    let lines: Vec<String> = format!("{error:#}").lines().map(holdfast_logging::escape::printable).collect();
+    let lines: Vec<String> = format!("{error:#}")
+        .lines()
+        .map(holdfast_system::escape::printable)
+        .collect();
     lines.join("\n")
 }
 

@@ -7,15 +7,14 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use holdfast_status::words;
-use holdfast_logging::escape;
-use holdfast_host::local_directories::binds;
+use anyhow::{Result, bail};
 use holdfast_admin::migrate::{Common, is_shared, ownership};
 use holdfast_admin::profile::{CERTBOT, Profile};
-use anyhow::{Result, bail};
 use holdfast_config::{ClassRule, Unit, UnitControl, edit};
+use holdfast_health::status::words;
+use holdfast_host::local_directories::binds;
 use holdfast_host::{databases, services};
-use holdfast_system::links;
+use holdfast_system::{escape, links};
 
 use crate::output::say;
 use crate::question;

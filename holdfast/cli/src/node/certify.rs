@@ -3,11 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use holdfast_monitoring::clock::Clock;
-use holdfast_admin::authority::{Authority, Pair, addresses_of};
 use anyhow::{Context as _, bail};
 use clap::Args;
+use holdfast_admin::authority::{Authority, Pair, addresses_of};
 use holdfast_config::{atomic_file, tls_files};
+use holdfast_monitoring::clock::Clock;
 
 use super::change::Here;
 use crate::init::folders::file;

@@ -3,16 +3,16 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use holdfast_status::Kind;
-use holdfast_admin::error::Error;
-use holdfast_admin::client::Daemon;
-use holdfast_logging::escape::printable;
 use anyhow::Context as _;
 use clap::Args;
+use holdfast_admin::client::Daemon;
+use holdfast_admin::error::Error;
 use holdfast_config::Config;
+use holdfast_health::catalog::Kind;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::places_client::PlacesClient;
 use holdfast_proto::control::{ChangeAnswer, ChangeRequest, Member};
+use holdfast_system::escape::printable;
 
 use crate::init::parse;
 use crate::local::block_on;

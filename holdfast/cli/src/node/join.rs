@@ -8,8 +8,6 @@ use std::io::{BufRead, ErrorKind, Read as _};
 use std::net::{IpAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use holdfast_host::preflight::network::is_local;
-use holdfast_host::files;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use holdfast_admin::enrolment::{self, Token};
@@ -19,6 +17,8 @@ use holdfast_config::Config;
 use holdfast_config::edit::{self, Elsewhere};
 use holdfast_config::limits::FILE_BYTES_MAX;
 use holdfast_config::text::read_pem;
+use holdfast_host::files;
+use holdfast_host::preflight::network::is_local;
 use holdfast_proto::control::{Configuration, JoinToken, SharedFile};
 use holdfast_replicator::runtime::member_file;
 

@@ -2,16 +2,16 @@
 
 use std::path::PathBuf;
 
-use holdfast_host::preflight::network::is_local;
-use holdfast_logging::escape::printable;
-use holdfast_status::absence::Absence;
-use holdfast_status::view::Cluster;
-use holdfast_host::{leaving, survey};
 use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_admin::install;
 use holdfast_admin::nodes::Nodes;
 use holdfast_config::{Config, Vip, defaults};
+use holdfast_health::status::absence::Absence;
+use holdfast_health::status::view::Cluster;
+use holdfast_host::preflight::network::is_local;
+use holdfast_host::{leaving, survey};
+use holdfast_system::escape::printable;
 
 use crate::output::say;
 use crate::{local, question};

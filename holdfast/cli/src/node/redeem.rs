@@ -8,16 +8,16 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use holdfast_status::words;
-use holdfast_monitoring::clock::Clock;
-use holdfast_proto::joining::RedeemRequest;
-use holdfast_logging::escape;
-use holdfast_proto::joining::joining_client::JoiningClient;
 use anyhow::{Context as _, anyhow, bail, ensure};
+use holdfast_health::status::words;
+use holdfast_monitoring::clock::Clock;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{Configuration, ConfigurationRequest, JoinToken, Member};
+use holdfast_proto::joining::RedeemRequest;
+use holdfast_proto::joining::joining_client::JoiningClient;
 use holdfast_proto::route::Route;
-use holdfast_replicator::runtime::clock::{boottime, unix_ms};
+use holdfast_system::clock::{boottime, unix_ms};
+use holdfast_system::escape;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 

@@ -7,15 +7,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_replicator::runtime::net::key_fingerprint;
-use holdfast_monitoring::clock::Clock;
-use holdfast_admin::authority::{Authority, Pair, addresses_of};
-use holdfast_daemon::{Invitation, token_name};
 use anyhow::{Context as _, bail};
 use clap::Args;
+use holdfast_admin::authority::{Authority, Pair, addresses_of};
 use holdfast_config::tls_files;
+use holdfast_daemon::{Invitation, token_name};
+use holdfast_monitoring::clock::Clock;
 use holdfast_proto::control::JoinToken;
 use holdfast_proto::control::change_request::Change;
+use holdfast_replicator::runtime::net::key_fingerprint;
 
 use super::change::{Here, change, describe_adoption, find, member_at};
 use super::{pem, token};

@@ -1,8 +1,8 @@
 //! Keeps the package from being removed while the service depends on this node.
 
-use holdfast_status::absence::Absence;
-use holdfast_status::view::Cluster;
 use anyhow::{Result, bail};
+use holdfast_health::status::absence::Absence;
+use holdfast_health::status::view::Cluster;
 
 use crate::local::Target;
 use crate::status;

@@ -7,11 +7,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use holdfast_admin::client::Daemon;
-use holdfast_logging::escape::printable;
-use holdfast_status::absence::{Absence, Obstacle, Outlook};
 use holdfast_admin::error::{Error, Result};
-use holdfast_status::view::Cluster;
 use holdfast_admin::outcome::POLL;
+use holdfast_health::status::absence::{Absence, Obstacle, Outlook};
+use holdfast_health::status::view::Cluster;
+use holdfast_system::escape::printable;
 use tokio::time::{Instant, sleep};
 
 use crate::output::say;

@@ -6,16 +6,16 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use holdfast_logging::escape;
-use holdfast_proto::local_files::change::Replicated;
-use holdfast_proto::local_files::Change;
-use holdfast_status::words::count;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use holdfast_admin::local_files::LocalFiles;
 use holdfast_admin::nodes::Nodes;
+use holdfast_health::status::words::count;
 use holdfast_host::compared::place_for_replaced;
 use holdfast_host::local_changes::full_path;
+use holdfast_proto::local_files::Change;
+use holdfast_proto::local_files::change::Replicated;
+use holdfast_system::escape;
 
 use super::sync::{load_config, show_difference};
 use crate::local::Target;

@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use holdfast_status::Key;
-use holdfast_admin::pbx::{obstacle_to_start_of, surveyed_status};
-use holdfast_proto::UnitState;
-use holdfast_logging::escape::printable;
-use holdfast_admin::idle::Interrupts;
-use holdfast_admin::error::{Error, Result};
 use holdfast_admin::client::Daemon;
-use holdfast_status::view::Cluster;
+use holdfast_admin::error::{Error, Result};
+use holdfast_admin::idle::Interrupts;
 use holdfast_admin::outcome::{State, Waiter};
+use holdfast_admin::pbx::{obstacle_to_start_of, surveyed_status};
+use holdfast_health::status::Key;
+use holdfast_health::status::view::Cluster;
+use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, UnitStatus};
+use holdfast_system::escape::printable;
 
 use super::{check_images, give};
 use crate::idle::WhenIdle;

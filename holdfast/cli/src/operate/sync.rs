@@ -8,19 +8,18 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use holdfast_admin::client::Daemon;
-use holdfast_admin::pbx::surveyed_status;
-use holdfast_logging::escape;
-use holdfast_host::compared::{is_equal, has_same_readers};
-use holdfast_status::software::outdated_files;
 use anyhow::{Result, bail, ensure};
 use clap::Args;
+use holdfast_admin::client::Daemon;
 use holdfast_admin::nodes::Nodes;
+use holdfast_admin::pbx::surveyed_status;
 use holdfast_config::redact::Redactor;
+use holdfast_health::status::software::outdated_files;
 use holdfast_host::ANSWER_WITHIN;
+use holdfast_host::compared::{has_same_readers, is_equal};
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::software::{Entry, Files, Tree};
-use holdfast_system::{Limit, Program};
+use holdfast_system::{Limit, Program, escape};
 
 use super::reachable;
 use crate::local::Target;

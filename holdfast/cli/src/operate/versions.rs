@@ -5,14 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_admin::client::Daemon;
-use holdfast_logging::escape::printable;
-use holdfast_status::{Kind, Key};
-use holdfast_admin::error::{Error, Result};
-use holdfast_status::view::Cluster;
 use clap::Args;
+use holdfast_admin::client::Daemon;
+use holdfast_admin::error::{Error, Result};
 use holdfast_admin::procedures::upgrade::{self, accept};
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::Key;
+use holdfast_health::status::view::Cluster;
 use holdfast_proto::control::ClusterStatus;
+use holdfast_system::escape::printable;
 
 use super::{active_agent, reachable, start};
 use crate::local::Target;

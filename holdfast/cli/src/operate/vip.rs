@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use holdfast_status::{Kind, Key};
-use holdfast_admin::client::Daemon;
-use holdfast_status::view::Cluster;
 use anyhow::{Result, ensure};
 use clap::Subcommand;
+use holdfast_admin::client::Daemon;
 use holdfast_admin::outcome::{State, Waiter};
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::Key;
+use holdfast_health::status::view::Cluster;
 use holdfast_proto::control::AgentReport;
 
 use super::{active_agent, give};

@@ -13,17 +13,17 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use holdfast_status::words;
-use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
-use holdfast_admin::error::{Error, Result};
-use holdfast_logging::escape;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
+use holdfast_admin::error::{Error, Result};
 use holdfast_config::binds::Mounts;
+use holdfast_health::status::words;
 use holdfast_proto::control::{NodeStatusRequest, Role};
 use holdfast_proto::recordings::recordings_client::RecordingsClient;
 use holdfast_proto::recordings::retention_client::RetentionClient;
 use holdfast_proto::recordings::{HoldRequest, Item, ListRequest, PurgeRequest, ReindexRequest, RepairRequest, State};
+use holdfast_system::escape;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
@@ -263,7 +263,7 @@ impl Active {
             problem: "is not on the mount of this node; `holdfast recordings list` shows the full paths",
         };
         let mount = self.mount.canonicalize().map_err(|_| outside())?;
-        let resolved = holdfast_beneath::resolve(path).map_err(|source| Error::File {
+        let resolved = holdfast_system::safe_path::resolve(path).map_err(|source| Error::File {
             what: "resolving",
             path: path.to_owned(),
             source,

@@ -7,16 +7,16 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use holdfast_admin::client::ANSWER_WITHIN;
-use holdfast_admin::error::{Error, Result};
-use holdfast_logging::escape;
 use bytes::Bytes;
 use clap::Args;
+use holdfast_admin::client::ANSWER_WITHIN;
+use holdfast_admin::error::{Error, Result};
 use holdfast_admin::recordings::{NewFile, create_parents, guess_access};
-use holdfast_beneath::RootedPath;
 use holdfast_proto::recordings::{FetchRequest, Item, ListRequest, State};
 use holdfast_recordings::is_within;
 use holdfast_storage::error::chain;
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 
 use super::{Active, text};
 use crate::local::Target;
@@ -159,7 +159,7 @@ impl Restore {
         found.retain(|_, found| found.newest.is_some());
         left_out.retain(|path| !found.contains_key(path));
         if !left_out.is_empty() {
-            let files = holdfast_status::words::count(left_out.len() as u64, "deleted file");
+            let files = holdfast_health::status::words::count(left_out.len() as u64, "deleted file");
             complain(&format!("Left out {files}. Add --deleted to restore those too."));
         }
         Ok((found, has_succeeded))

@@ -1,11 +1,11 @@
 //! `holdfast recordings take-over`: makes this cluster the owner of an archive that another cluster has used.
 
-use holdfast_admin::client::ANSWER_WITHIN;
-use holdfast_logging::escape::printable;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
+use holdfast_admin::client::ANSWER_WITHIN;
 use holdfast_proto::recordings::TakeOverRequest;
 use holdfast_proto::recordings::retention_client::RetentionClient;
+use holdfast_system::escape::printable;
 
 use super::Active;
 use crate::local::{self, Target};

@@ -1,11 +1,10 @@
 //! Formats a list of recordings as it arrives, because it may have millions of entries.
 
-use holdfast_status::words;
+use holdfast_health::status::words;
 use holdfast_monitoring::clock::Clock;
-use holdfast_logging::escape;
 use holdfast_proto::recordings::{Attributes, Interruption, Item, LegalHold, State};
+use holdfast_system::escape;
 use serde_json::{Value, json};
-
 
 /// The state of a list that is being printed: the totals for its summary, and what JSON must hold back.
 pub(super) struct Listing {

@@ -5,17 +5,17 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
-use holdfast_monitoring::clock::Clock;
-use holdfast_config::monitoring::{WEB_PORT, WEB_TOKEN};
-use holdfast_host::preflight::network::is_local;
-use holdfast_logging::escape;
-use holdfast_host::{leaving, network_files, survey};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_admin::install::{self, CONFIG, any_address, file};
 use holdfast_admin::timers;
+use holdfast_config::monitoring::{WEB_PORT, WEB_TOKEN};
 use holdfast_config::{Config, edit};
+use holdfast_host::preflight::network::is_local;
+use holdfast_host::{leaving, network_files, survey};
+use holdfast_monitoring::clock::Clock;
 use holdfast_proto::control::SharedFile;
+use holdfast_system::escape;
 
 use crate::init::{Init, Placeholders, Profile, addresses, parse};
 use crate::output::say;

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use holdfast_admin::procedures::{Ended, setup};
 use holdfast_admin::{doctor, install};
 use holdfast_config::defaults;
+use holdfast_system::escape;
 
 use crate::drill::Drill;
 use crate::local::{self, Target};

@@ -7,19 +7,19 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use holdfast_status::{snapshot_json, words};
-use holdfast_status::snapshot::{is_readable, state};
-use holdfast_logging::escape::printable;
-use holdfast_admin::error::{Error, Result};
-use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
-use holdfast_monitoring::events::time;
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets};
+use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
+use holdfast_admin::error::{Error, Result};
 use holdfast_daemon::snapshot::check_name;
+use holdfast_health::status::snapshot::{is_readable, state};
+use holdfast_health::status::{snapshot_json, words};
+use holdfast_monitoring::events::time;
 use holdfast_proto::control;
 use holdfast_proto::snapshot::create_event::Event;
 use holdfast_proto::snapshot::snapshots_client::SnapshotsClient;
 use holdfast_proto::snapshot::{CreateEvent, CreateRequest, DeleteAnswer, DeleteRequest, ListRequest};
+use holdfast_system::escape::printable;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 

@@ -7,13 +7,13 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{ExitCode, ExitStatus};
 
+use clap::Args;
 use holdfast_admin::client::ANSWER_WITHIN;
 use holdfast_admin::error::Result;
-use holdfast_logging::escape;
-use clap::Args;
 use holdfast_proto::control::Snapshot;
 use holdfast_proto::snapshot::create_event::Event;
 use holdfast_proto::snapshot::{CreateEvent, CreateRequest, DeleteRequest, Ready};
+use holdfast_system::escape;
 use holdfast_system::program::unlimited;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use tokio::process::{Child, Command};

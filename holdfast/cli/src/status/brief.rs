@@ -1,9 +1,9 @@
 //! The short form of status, which fits on a console: the verdict, the problems, the nodes and the last backup.
 
-use holdfast_status::{Health, Problem, jobs, words};
-use holdfast_monitoring::clock::Clock;
-use holdfast_status::view::{Cluster, Node};
 use anstyle::Style;
+use holdfast_health::status::view::{Cluster, Node};
+use holdfast_health::status::{Health, Problem, jobs, words};
+use holdfast_monitoring::clock::Clock;
 use holdfast_proto::control::ClusterStatus;
 
 use super::page::Page;
@@ -18,7 +18,7 @@ const HEIGHT: usize = 23;
 
 pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> String {
     let cluster = Cluster::of(status);
-    let assessment = holdfast_status::assess(status);
+    let assessment = holdfast_health::status::assess(status);
     let problems = &assessment.problems;
     let draw = |explained: usize, listed: usize| {
         let mut page = Page::new(colour, WIDTH);
@@ -26,7 +26,7 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
         list(&mut page, problems, explained, listed, clock);
         page.gap();
         nodes(&mut page, &cluster, clock);
-        if let Some(why) = holdfast_status::why_ready_is_not_enough(&cluster, &assessment) {
+        if let Some(why) = holdfast_health::status::why_ready_is_not_enough(&cluster, &assessment) {
             page.line("", &why);
         }
         page.gap();

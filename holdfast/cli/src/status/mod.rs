@@ -11,12 +11,12 @@ mod watch;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
-use holdfast_monitoring::clock::Clock;
-use holdfast_status::{json, json_without_daemon};
-use holdfast_admin::error::Result;
-use holdfast_status::view::Cluster;
 use clap::Args;
+use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
+use holdfast_admin::error::Result;
+use holdfast_health::status::view::Cluster;
+use holdfast_health::status::{json, json_without_daemon};
+use holdfast_monitoring::clock::Clock;
 use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest};
 
 use crate::local::{Target, block_on};

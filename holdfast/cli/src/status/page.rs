@@ -1,8 +1,8 @@
 //! Builds the text of `holdfast status`. Each line is wrapped or cut to a fixed width, and control characters are
 //! escaped, so that text from a node cannot control the terminal.
 
-use holdfast_logging::escape::printable;
 use anstyle::Style;
+use holdfast_system::escape::printable;
 use textwrap::core::display_width;
 use textwrap::{Options, WordSplitter};
 

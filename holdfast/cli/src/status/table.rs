@@ -1,11 +1,11 @@
 //! The table of the nodes.
 
-use holdfast_status::view::{Cluster, LAG_UNKNOWN, Node};
-use holdfast_status::words;
-use holdfast_proto::UnitState;
-use holdfast_logging::escape::printable;
 use comfy_table::{CellAlignment, ColumnConstraint, Table, presets};
+use holdfast_health::status::view::{Cluster, LAG_UNKNOWN, Node};
+use holdfast_health::status::words;
+use holdfast_proto::UnitState;
 use holdfast_proto::control::{CopyProgress, Role};
+use holdfast_system::escape::printable;
 use textwrap::core::display_width;
 
 use super::page::WIDTH;

@@ -1,6 +1,6 @@
 //! What is shown for a healthy cluster, and for each thing that can be wrong with one.
 
-use holdfast_status::json;
+use holdfast_health::status::json;
 use holdfast_proto::control::{
     AgentReport, ClusterStatus, CopyProgress, Failover, NodeStatus, Notice, PeerView, Role, Scrub, ScrubResult,
     UnitStatus,

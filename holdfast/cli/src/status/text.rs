@@ -1,12 +1,13 @@
 //! The long form of status: the verdict, the problems, and then the details.
 
-use holdfast_status::{jobs, Assessment, Health, Problem, Severity, words};
-use holdfast_monitoring::clock::Clock;
-use holdfast_status::backups::{AppendOnly, State as _, verified_unix_ms};
-use holdfast_status::snapshot::{is_readable, last_successes};
-use holdfast_status::intended::is_intended;
-use holdfast_status::view::{Cluster, Node, phases};
 use anstyle::{AnsiColor, Style};
+use holdfast_health::catalog::Severity;
+use holdfast_health::status::backups::{AppendOnly, State as _, verified_unix_ms};
+use holdfast_health::status::intended::is_intended;
+use holdfast_health::status::snapshot::{is_readable, last_successes};
+use holdfast_health::status::view::{Cluster, Node, phases};
+use holdfast_health::status::{Assessment, Health, Problem, jobs, words};
+use holdfast_monitoring::clock::Clock;
 use holdfast_proto::control::{ClusterStatus, Scrub};
 
 use super::page::{Page, WIDTH};
@@ -27,7 +28,7 @@ pub fn text(status: &ClusterStatus, clock: &Clock) -> String {
 
 pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> String {
     let cluster = Cluster::of(status);
-    let assessment = holdfast_status::assess(status);
+    let assessment = holdfast_health::status::assess(status);
     let mut page = Page::new(colour, WIDTH);
     headline(&mut page, status, &assessment);
     problems(&mut page, &assessment.problems, clock);
@@ -53,7 +54,7 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
         page.styled("", line, if number == 0 { BOLD } else { Style::new() });
     }
     readiness(&mut page, &cluster, clock);
-    if let Some(why) = holdfast_status::why_ready_is_not_enough(&cluster, &assessment) {
+    if let Some(why) = holdfast_health::status::why_ready_is_not_enough(&cluster, &assessment) {
         page.line("  ", &why);
     }
     healthy_runs(&mut page, &cluster, clock);
@@ -71,7 +72,7 @@ pub(super) fn headline(page: &mut Page, status: &ClusterStatus, assessment: &Ass
         Health::Degraded => YELLOW,
         Health::Critical => RED,
     };
-    page.styled("", &holdfast_status::headline(status, assessment), style.bold());
+    page.styled("", &holdfast_health::status::headline(status, assessment), style.bold());
 }
 
 fn problems(page: &mut Page, problems: &[Problem], clock: &Clock) {

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use holdfast_status::json;
 use holdfast_admin::error::{Error, Result};
+use holdfast_health::status::json;
 use tokio::time::MissedTickBehavior;
 
 use super::{ask, exit_code, for_stdout, json_without_daemon};

@@ -9,12 +9,10 @@ use holdfast::generate;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-const PRODUCT: [&str; 15] = [
+const PRODUCT: [&str; 13] = [
     "common/config",
-    "common/logging",
-    "common/placement",
-    "common/status",
-    "common/status/catalog",
+    "common/health",
+    "common/system",
     "fuse-mount",
     "holdfast/admin",
     "holdfast/cli",
@@ -462,7 +460,10 @@ fn every_problem_id_has_an_entry() {
         .iter()
         .flat_map(|title| title.split([' ', '`', ',', '[', ']']))
         .collect();
-    let missing = holdfast_status::Kind::ALL.iter().map(|kind| kind.id()).filter(|id| !documented.contains(id));
+    let missing = holdfast_health::catalog::Kind::ALL
+        .iter()
+        .map(|kind| kind.id())
+        .filter(|id| !documented.contains(id));
     assert_none(
         &missing
             .map(|id| format!("{id} has no heading or table row"))

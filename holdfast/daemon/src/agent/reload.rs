@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use holdfast_config::summary;
 use holdfast_proto::control::{AgentReport, UnitsConfig};
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_system::clock::unix_ms;
 use tokio::sync::watch;
 
 /// The daemon's last request to reload the units, and the agent's last answer.

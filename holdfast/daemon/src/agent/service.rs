@@ -6,15 +6,15 @@
 
 use super::AgentLink;
 use crate::backup::RestoreGuard;
-use holdfast_status::Key;
 use holdfast_fuse_mount::traffic;
+use holdfast_health::status::Key;
 use holdfast_proto::control::agent_server::Agent;
 use holdfast_proto::control::{self, AgentReport, LeaseFacts};
 use holdfast_replicator::node::disk_health::Fault;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::register;
-use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_system::clock::boottime_ms;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};

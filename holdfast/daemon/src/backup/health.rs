@@ -1,7 +1,7 @@
 //! Records the health of the backup job that ships with Holdfast. The records are stored in the register with the
 //! operator's orders, so they survive restarts.
 
-use holdfast_status::{Key, Pair, jobs, orders};
+use holdfast_health::status::{Key, Pair, jobs, orders};
 use holdfast_proto::snapshot::backups_server::{Backups, BackupsServer};
 use holdfast_proto::snapshot::record_request::Fact;
 use holdfast_proto::snapshot::{RecordAnswer, RecordRequest};

@@ -6,9 +6,9 @@ mod restore;
 pub(crate) use health::is_shutting_down;
 pub(crate) use health::{record_outcome, server};
 use holdfast_config::defaults::SET_ASIDE;
-use holdfast_status::Key;
-use holdfast_monitoring::cadence::next_turn;
+use holdfast_health::status::Key;
 use holdfast_host::SETTINGS_FILE;
+use holdfast_monitoring::cadence::next_turn;
 pub(crate) use restore::{RestoreGuard, refuse_during_restore, unfinished_restore};
 
 use std::sync::Arc;

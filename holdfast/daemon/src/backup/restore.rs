@@ -4,10 +4,10 @@
 //! PBX, but it cannot miss the marker: the marker precedes the restore's first change in the replicated log, so every
 //! node that has one of those changes also has the marker.
 
+use holdfast_health::catalog::Kind;
 use holdfast_host::RESTORE_MARKER;
 use holdfast_host::restore_marker::Origin;
 use holdfast_proto::control::LeaseFacts;
-use holdfast_status::Kind;
 use holdfast_storage::types::Ino;
 use tonic::Status;
 

@@ -1,13 +1,13 @@
 //! Describes differences and repairs to the operator.
 
 use crate::local::LocalNode;
-use holdfast_logging::escape;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::IntegrityError;
 use holdfast_replicator::integrity::check::{Outcome, Subject};
 use holdfast_storage::meta::key;
 use holdfast_storage::store::identity::hex;
 use holdfast_storage::types::{BLOCK, Ino};
+use holdfast_system::escape;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The length of the part of a metadata key before a name: one byte for its kind, and eight for the inode number.

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_logging::escape;
 use futures::future::join_all;
 use holdfast_config::text;
 use holdfast_proto::configure::coordinator_server::Coordinator;
@@ -16,6 +15,7 @@ use holdfast_proto::configure::{
     ApplyAnswer, ApplyRequest, DiffAnswer, DiffRequest, NodeOutcome, NodeSettings, PrepareRequest, Transaction,
 };
 use holdfast_replicator::register::configuration::{self, Decision, Verdict, Vote};
+use holdfast_system::escape;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 

@@ -8,15 +8,15 @@ mod install;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use holdfast_host::preflight;
-use holdfast_logging::escape;
 use holdfast_config::Unit;
 use holdfast_config::edit::{self, Replacement};
 use holdfast_config::{Finding, Review, Severity, render, settings, text};
+use holdfast_host::preflight;
 use holdfast_proto::configure::participant_server::Participant;
 use holdfast_proto::configure::{Activated, DiffRequest, Done, NodeSettings, PrepareRequest, Prepared, Transaction};
-use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_storage::error::chain;
+use holdfast_system::clock::boottime_ms;
+use holdfast_system::escape;
 use tonic::{Request, Response, Status};
 
 use super::in_effect::{InEffect, changes};

@@ -7,11 +7,11 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use holdfast_status::Key;
-use holdfast_status::view::is_up;
 use anyhow::{Result, ensure};
 use holdfast_config::monitoring::Monitoring;
 use holdfast_config::{Config, ConfigError, settings, version};
+use holdfast_health::status::Key;
+use holdfast_health::status::view::is_up;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{NodeStatusRequest, RestartState, Role};
 use holdfast_proto::setup::RestartRequest;

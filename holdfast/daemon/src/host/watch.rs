@@ -3,12 +3,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use holdfast_monitoring::cadence::next_turn;
 use holdfast_config::Config;
+use holdfast_health::catalog::Kind;
 use holdfast_host::fail2ban::{Fail2ban, Jails};
 use holdfast_host::{databases, firewall, survey};
+use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::control::Notice;
-use holdfast_status::Kind;
 
 use crate::agent::AgentLink;
 use crate::local::LocalNode;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use holdfast_status::words;
 use holdfast_config::Node;
+use holdfast_health::status::words;
 use holdfast_proto::route::Route;
 use tokio::sync::mpsc;
 use tonic::transport::Channel;

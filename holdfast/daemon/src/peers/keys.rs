@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use holdfast_replicator::runtime::net::{key_fingerprint, retirement};
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use holdfast_replicator::runtime::net::tls::node_name;
+use holdfast_replicator::runtime::net::{key_fingerprint, retirement};
 use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};

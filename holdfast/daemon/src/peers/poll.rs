@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use holdfast_status::agent_report::findings_of;
+use holdfast_health::catalog::{Finding, Findings};
+use holdfast_health::placement::{Facts, Node};
+use holdfast_health::status::agent_report::findings_of;
 use holdfast_monitoring::cadence::next_turn;
-use holdfast_placement::{Facts, Finding, Findings, Node};
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{NodeStatus, NodeStatusRequest};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::exchange::EVERY_MS;
 use holdfast_replicator::membership::Snapshot;
-use holdfast_replicator::runtime::clock::boottime_ms;
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_system::clock::{boottime_ms, unix_ms};
 use tokio::sync::watch;
 use tokio::time::timeout;
 

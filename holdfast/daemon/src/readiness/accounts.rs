@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use holdfast_health::status::requirements::differing_account;
 use holdfast_proto::control::{Account, NodeStatus, Notice};
-use holdfast_status::requirements::differing_account;
 use holdfast_storage::RealStore;
 use holdfast_storage::types::{Ino, LogIndex};
 use holdfast_system::accounts;

@@ -8,10 +8,10 @@ mod sameness;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_proto::UnitState;
 use holdfast_config::UnitControl;
+use holdfast_health::status::requirements::{Ports, taken_ports};
+use holdfast_proto::UnitState;
 use holdfast_proto::control::{NodeStatus, Notice, Role};
-use holdfast_status::requirements::{Ports, taken_ports};
 pub(crate) use proof::record_healthy_runs;
 pub(crate) use sameness::{awaits_ports, missing_ports, watch_sameness};
 

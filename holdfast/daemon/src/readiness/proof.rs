@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_status::Key;
+use holdfast_health::status::Key;
 use holdfast_proto::UnitState;
 use holdfast_proto::control::AgentReport;
 use holdfast_replicator::register;
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_system::clock::unix_ms;
 
 use crate::agent::AgentLink;
 use crate::local::LocalNode;

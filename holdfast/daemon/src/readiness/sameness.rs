@@ -1,16 +1,16 @@
 //! Checks that callers get the same PBX after a move. It passes the server's settings and the PBX's ports, which
-//! vip-agent reports, to the state machines in `holdfast_status`, and stores their results in the register.
+//! vip-agent reports, to the state machines in `holdfast_health::status`, and stores their results in the register.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_status::Key;
-use holdfast_proto::UnitState;
+use holdfast_health::status::Key;
+use holdfast_health::status::sameness::{self, PortWatch, ServerWatch, Settings};
 use holdfast_monitoring::cadence::next_turn;
-use holdfast_status::sameness::{self, PortWatch, ServerWatch, Settings};
+use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, Notice};
-use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_system::clock::boottime_ms;
 
 use crate::agent::AgentLink;
 use crate::local::LocalNode;

@@ -3,10 +3,10 @@
 //! A legal hold keeps a recording from being deleted. Without this list, a restored cluster could delete a recording
 //! that is under a hold. `holdfast_recordings::carried` has the rules.
 
-use holdfast_proto::backups::holds_server::Holds;
-use holdfast_proto::backups::{CarriedList, ExportRequest, ImportRequest, Imported};
 use anyhow::Result;
 use holdfast_fuse_mount::recordings::session::Session;
+use holdfast_proto::backups::holds_server::Holds;
+use holdfast_proto::backups::{CarriedList, ExportRequest, ImportRequest, Imported};
 use holdfast_recordings::active::Active as _;
 use holdfast_recordings::{Volume as _, carried, policy};
 use tonic::{Request, Response, Status};

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
-use holdfast_beneath::TooDeep;
 use holdfast_fuse_mount::recordings::session::Session;
 use holdfast_proto::control::ArchiveCensus;
 use holdfast_recordings::active::{Active as _, lock};
 use holdfast_recordings::archive::holds;
 use holdfast_recordings::{Volume as _, catalog};
+use holdfast_system::safe_path::TooDeep;
 
 /// The pause between two counts is this many times as long as the last count took, which limits the CPU usage.
 const PAUSE_FACTOR: u32 = 200;

@@ -6,10 +6,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use holdfast_recordings::DeletionRules;
-use holdfast_status::Key;
 use anyhow::{Context as _, Result, bail};
 use holdfast_config::recordings::Recordings as Settings;
+use holdfast_health::status::Key;
+use holdfast_recordings::DeletionRules;
 
 use crate::live::Live;
 use crate::orders::Register;

@@ -10,17 +10,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use holdfast_recordings::purge::{Stuck, Survey, Outcome, Purge};
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use holdfast_fuse_mount::recordings::session::Session;
-use holdfast_logging::escape::escape;
+use holdfast_health::status::words;
 use holdfast_proto::recordings::ExpiryPolicy;
 use holdfast_recordings::active::{Active as _, lock};
 use holdfast_recordings::archiver::twice;
 use holdfast_recordings::policy::{self, Deadline, Permit, Timekeeper};
+use holdfast_recordings::purge::{Outcome, Purge, Stuck, Survey};
 use holdfast_recordings::{Error, Volume as _, deletions};
-use holdfast_status::words;
+use holdfast_system::escape::escape;
 
 use crate::live::Live;
 use crate::peers::Peers;

@@ -37,8 +37,8 @@ use holdfast_recordings::catalog::Listed;
 use holdfast_replicator::Handle;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
-use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::write::epoch::RoleEpoch;
+use holdfast_system::clock::unix_ms;
 
 use sharing::Sharing;
 use threads::{OnPanic, Threads};

@@ -3,11 +3,12 @@
 
 use bytes::Bytes;
 use holdfast_config::recordings::Archive;
-use holdfast_logging::escape::escape;
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::words;
 use holdfast_proto::control::Notice;
 use holdfast_recordings::active::{Active, MISSING_MAX, Report, lock};
 use holdfast_recordings::catalog::path_in;
-use holdfast_status::{Kind, words};
+use holdfast_system::escape::escape;
 
 /// A recording that has waited this long for the archive is a problem.
 const BACKLOG_AGE_MS_MAX: u64 = 3_600_000;

@@ -7,11 +7,11 @@ use anyhow::Result;
 use bytes::Bytes;
 use holdfast_config::recordings::{Archive as Settings, Location};
 use holdfast_fuse_mount::recordings::session::Session;
+use holdfast_health::status::words;
 use holdfast_proto::configure::Prepared;
 use holdfast_recordings::retention::Retention;
 use holdfast_recordings::{Error, archive, catalog, store};
-use holdfast_replicator::runtime::clock::boottime;
-use holdfast_status::words;
+use holdfast_system::clock::boottime;
 
 use super::Sessions;
 use super::threads::Threads;

@@ -6,7 +6,6 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use holdfast_recordings::purge::{Survey, Edited, HoldEdit, Purge};
 use anyhow::{Context as _, Result, ensure};
 use holdfast_fuse_mount::recordings::session::Session;
 use holdfast_proto::recordings::retention_server::Retention;
@@ -17,6 +16,7 @@ use holdfast_proto::recordings::{
 use holdfast_recordings::active::{Active as _, lock};
 use holdfast_recordings::hold::as_reason;
 use holdfast_recordings::policy::{self, Deadline};
+use holdfast_recordings::purge::{Edited, HoldEdit, Purge, Survey};
 use holdfast_recordings::{Error, Volume as _, carried, catalog, deletions, is_within};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};

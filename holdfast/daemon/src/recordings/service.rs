@@ -13,7 +13,6 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
-use holdfast_beneath::TooDeep;
 use holdfast_fuse_mount::recordings::session::{Births, Outcome, Session, describe_copy, version_id};
 use holdfast_proto::recordings::recordings_server::Recordings;
 use holdfast_proto::recordings::{
@@ -23,6 +22,7 @@ use holdfast_recordings::active::{Active as _, lock};
 use holdfast_recordings::archive::Archive;
 use holdfast_recordings::catalog::{self, Listed, copy_id};
 use holdfast_recordings::{Error, PIECE, Volume as _, store};
+use holdfast_system::safe_path::TooDeep;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_config::recordings::{Archive as Settings, Location};
-use holdfast_logging::escape;
 use holdfast_proto::recordings::retention_client::RetentionClient;
 use holdfast_proto::recordings::{FindCopyRequest, FoundCopy};
 use holdfast_recordings::catalog::Listed;
 use holdfast_recordings::{Error, store};
+use holdfast_system::escape;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;

@@ -3,8 +3,8 @@
 use std::cell::{Cell, OnceCell};
 
 use anyhow::Result;
+use holdfast_health::status::words;
 use holdfast_monitoring::commands;
-use holdfast_status::words;
 use tonic::Request;
 
 /// Counts what a command changes, and gives the result to the event history when it is dropped.

@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_replicator::runtime::net::RateLimit;
-use holdfast_monitoring::cadence::next_turn;
 use holdfast_config::Timers;
 use holdfast_host::preflight::network::round_trip;
+use holdfast_monitoring::cadence::next_turn;
 use holdfast_replicator::node::view::View;
-use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_replicator::runtime::net::RateLimit;
+use holdfast_system::clock::boottime_ms;
 use tokio::time::sleep;
 
 pub(crate) use self::paced::Paced;

@@ -15,7 +15,6 @@ use holdfast_replicator::integrity::{
     self, BlockId, Distrust, Environment, Heard, IntegrityError, RepairOrder, Repaired, Write,
 };
 use holdfast_replicator::node::view::View;
-use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use holdfast_storage::data::sums::Sum;
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::integrity::check::Part;
@@ -23,6 +22,7 @@ use holdfast_storage::integrity::repair::{Mended, State};
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::meta::digest;
 use holdfast_storage::types::LogIndex;
+use holdfast_system::clock::{boottime_ms, unix_ms};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;

@@ -19,8 +19,8 @@ use holdfast_proto::control::{
 };
 use holdfast_replicator::NodeId;
 use holdfast_replicator::exchange::status_during_resync;
-use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::runtime::resync_progress::Shown;
+use holdfast_system::clock::unix_ms;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_stream::wrappers::ReceiverStream;

@@ -4,8 +4,8 @@
 use crate::background;
 use crate::local::LocalNode;
 use crate::sync::lock;
-use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_storage::store::size::Size;
+use holdfast_system::clock::boottime_ms;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 

@@ -15,12 +15,12 @@ use holdfast_proto::copy::{
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::BlockId;
 use holdfast_replicator::resync::{self, BlockAnswers, BlockStep, Pace, PieceAnswers, Session};
-use holdfast_replicator::runtime::clock::boottime;
 use holdfast_replicator::runtime::net::{Speaker, agreed};
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::resync::Source;
+use holdfast_system::clock::boottime;
 use rand::RngExt as _;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,10 +1,10 @@
 //! The two directories of a snapshot: its mount point, near the socket, and a directory in the store that preserves the
 //! old content of data that changes after the snapshot.
 
-use crate::local::LocalNode;
 use crate::background;
-use holdfast_logging::escape;
+use crate::local::LocalNode;
 use holdfast_config::{Config, defaults};
+use holdfast_system::escape;
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_health::status::Key;
 use holdfast_proto::backups::jobs_server::{Jobs, JobsServer};
-use holdfast_status::Key;
 use holdfast_proto::backups::{State, StateSet, TurnRequest, TurnTaken};
 use holdfast_replicator::register::turns::Rivals;
 use tokio::sync::mpsc;

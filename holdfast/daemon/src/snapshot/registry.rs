@@ -1,7 +1,7 @@
 //! This node's snapshots by name, and the channels through which other tasks reach the task that owns each snapshot.
 
 use holdfast_proto::control::Snapshot;
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_system::clock::unix_ms;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

@@ -118,7 +118,7 @@ impl Owner {
                 return Ok(());
             }
         };
-        let began_unix_ms = holdfast_replicator::runtime::clock::unix_ms();
+        let began_unix_ms = holdfast_system::clock::unix_ms();
         let owned = tokio::select! {
             owned = self.own(&reservation) => owned,
             never = turn.in_cluster.renew() => match never {},

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_monitoring::cadence::next_turn;
 use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
+use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::control::{RecordedImage, Role};
 use holdfast_proto::software::software_client::SoftwareClient;
 use holdfast_proto::software::{Chunk, ImageRequest};

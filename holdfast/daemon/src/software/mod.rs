@@ -9,9 +9,9 @@ mod images;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use holdfast_status::{Record, words};
-use holdfast_proto::UnitState;
+use holdfast_health::status::{Record, words};
 use holdfast_host::compared;
+use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, DataVersion, RecordedImage};
 use holdfast_proto::software::software_server::{Software, SoftwareServer};
 use holdfast_proto::software::{AcceptRequest, Done, Files, ImageRequest, ReadFilesRequest, RestoredRequest, Written};

@@ -85,7 +85,7 @@ impl ChangedFiles {
         }
         let changed = &dropped.changed;
         let created = changed.named.values();
-        let created: Vec<String> = created.map(holdfast_logging::escape::quoted).collect();
+        let created: Vec<String> = created.map(holdfast_system::escape::quoted).collect();
         let files = changed.files.iter().copied();
         let existing: Vec<Ino> = files.filter(|ino| !changed.named.contains_key(ino)).collect();
         self.queue_for_log("changes to these files were discarded", &existing);

@@ -1,7 +1,7 @@
 //! Detects wall clocks that differ between nodes. Files get their times from the active node's clock, so a failover
 //! would make those times jump.
 
-use holdfast_status::words;
+use holdfast_health::status::words;
 
 use crate::peers::Heard;
 

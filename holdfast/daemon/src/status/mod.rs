@@ -1,4 +1,4 @@
-//! Collects this node's status from the parts of the daemon. This module only reads them, and `holdfast_status`
+//! Collects this node's status from the parts of the daemon. This module only reads them, and `holdfast_health::status`
 //! assesses the result.
 
 mod changed_files;
@@ -23,14 +23,14 @@ use crate::resync::Offers;
 use crate::snapshot::Registry;
 use crate::space::Warnings;
 use crate::sync::blocking;
-use holdfast_monitoring::cadence::next_turn;
 use holdfast_monitoring::Monitor;
+use holdfast_monitoring::cadence::next_turn;
 use holdfast_monitoring::events::notice_log::Logged;
 use holdfast_monitoring::onsets::Onsets;
 use holdfast_proto::control::{ClusterStatus, NodeStatus, PeerView, Role};
 use holdfast_replicator::register;
-use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use holdfast_storage::disk::io_uring_refusal;
+use holdfast_system::clock::{boottime_ms, unix_ms};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -216,10 +216,12 @@ pub(crate) async fn log_notices(sources: Arc<Sources>) {
 /// Returns the status of all three nodes as this node knows it. This may block on the disk.
 pub(crate) fn cluster(sources: &Sources) -> ClusterStatus {
     let mut status = gather(sources);
-    holdfast_status::correct_readiness(&mut status);
+    holdfast_health::status::correct_readiness(&mut status);
     let now = unix_ms();
-    let start = |problem: &holdfast_status::Problem| (problem.key(), if problem.since > 0 { problem.since } else { now });
-    let problems = holdfast_status::assess(&status).problems;
+    let start = |problem: &holdfast_health::status::Problem| {
+        (problem.key(), if problem.since > 0 { problem.since } else { now })
+    };
+    let problems = holdfast_health::status::assess(&status).problems;
     let onsets = sources
         .memory
         .problems

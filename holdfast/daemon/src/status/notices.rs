@@ -8,14 +8,15 @@ mod recorders;
 mod replica;
 mod snapshots;
 
-use holdfast_logging::escape;
-use holdfast_status::{Kind, words};
-use holdfast_status::absence::DISTANT_FROM;
 use holdfast_config::version;
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::absence::DISTANT_FROM;
+use holdfast_health::status::words;
 use holdfast_proto::control::{AgentReport, Notice};
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_system::clock::unix_ms;
+use holdfast_system::escape;
 
 use crate::status::Sources;
 use crate::sync::lock;
@@ -166,7 +167,7 @@ impl Notices<'_> {
                 let (what, since) = (format!("no replication to {name}: {why}"), self.to_unix_ms(*since_ms));
                 let notice = self.raise(Kind::ReplicationLinkDown, what);
                 // This node cannot tell whether the link or the peer is down, so the notice is not marked as serious.
-                // `holdfast_status` decides that from the state of all nodes.
+                // `holdfast_health::status` decides that from the state of all nodes.
                 (notice.subject, notice.since_unix_ms, notice.serious) = (name, since, false);
             }
         }
@@ -204,7 +205,7 @@ impl Notices<'_> {
 
 /// Returns the number of log lines that the daemon and its agent have dropped since they started.
 pub(crate) fn log_lines_dropped(agent: Option<&AgentReport>) -> u64 {
-    holdfast_logging::dropped_lines().saturating_add(agent.map_or(0, |agent| agent.log_lines_dropped))
+    holdfast_system::logging::dropped_lines().saturating_add(agent.map_or(0, |agent| agent.log_lines_dropped))
 }
 
 pub(crate) fn of(

@@ -5,10 +5,10 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use holdfast_config::monitoring::WEB_TOKEN;
-use holdfast_beneath::RootedPath;
 use holdfast_config::edit::safe_mode;
+use holdfast_config::monitoring::WEB_TOKEN;
 use holdfast_config::text;
+use holdfast_system::safe_path::RootedPath;
 
 use super::{entries, named_by_backup};
 use crate::SETTINGS_FILE;

@@ -7,13 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use holdfast_status::words;
-use holdfast_logging::escape;
 use anyhow::Result;
 use holdfast_config::Config;
+use holdfast_health::status::words;
 use holdfast_proto::software::{Entry, Tree};
 use holdfast_system::accounts::Account;
-use holdfast_system::systemctl;
+use holdfast_system::{escape, systemctl};
 
 use super::files::{CRON_D, Source, decode, encode, is_executable, is_periodic, name_of};
 use super::text::{self, assignment};

@@ -11,10 +11,9 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
 use holdfast_config::atomic_file;
-use holdfast_system::{links, mounts, transient};
+use holdfast_system::{escape, links, mounts, transient};
 
 use super::text::values;
 use crate::files::entries;

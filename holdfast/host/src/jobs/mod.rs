@@ -13,11 +13,10 @@ mod usage;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_config::Config;
-use holdfast_system::systemctl;
+use holdfast_system::safe_path::RootedPath;
+use holdfast_system::{escape, systemctl};
 use serde::{Deserialize, Serialize};
 
 pub use self::copies::export;

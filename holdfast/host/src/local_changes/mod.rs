@@ -21,11 +21,11 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use holdfast_logging::escape;
+use holdfast_config::{Config, atomic_file};
 use holdfast_proto::local_files::change::Replicated;
 use holdfast_proto::local_files::{Change, Changes};
-use holdfast_beneath::RootedPath;
-use holdfast_config::{Config, atomic_file};
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 

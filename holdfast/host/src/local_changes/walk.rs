@@ -5,9 +5,9 @@ use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use holdfast_beneath::{RootedPath, TooDeep, is_too_deep};
 use holdfast_config::Config;
 use holdfast_config::binds::resolve_parent;
+use holdfast_system::safe_path::{RootedPath, TooDeep, is_too_deep};
 use holdfast_system::{mounts, transient};
 use rustix::fs::OFlags;
 use rustix::mount::{OpenTreeFlags, open_tree};

@@ -4,10 +4,10 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
-use holdfast_beneath::RootedPath;
 use holdfast_config::Vip;
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 
 use super::{edit, text_of};
 use crate::files::entries;

@@ -4,9 +4,9 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result};
 use holdfast_config::{Config, Vip, VipAddress, same_network, text};
+use holdfast_system::escape;
 
 use super::edit::{self, Format};
 use super::reload::Manager;

@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
-use holdfast_config::binds::resolve_parent;
-use holdfast_status::words;
 use holdfast_config::Config;
+use holdfast_config::binds::resolve_parent;
+use holdfast_health::status::words;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::open::UNFORMATTED_ENTRIES;
 use holdfast_storage::store::identity::Identity;

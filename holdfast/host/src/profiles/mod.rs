@@ -6,13 +6,12 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_config::text;
 use holdfast_proto::control::SharedFile;
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 use serde::{Deserialize, Serialize};
-
 
 /// The record lies next to the configuration on every node.
 pub const RECORD_FILE: &str = "profile.json";

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use holdfast_system::escape::printable;
 use holdfast_system::program::Output;
 use holdfast_system::{Limit, Program};
 
 use crate::events::Event;
-use holdfast_logging::escape::printable;
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 

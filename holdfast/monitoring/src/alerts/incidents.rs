@@ -8,8 +8,7 @@
 
 use std::cmp::Reverse;
 
-use holdfast_catalog::Topic;
-use holdfast_status::Kind;
+use holdfast_health::catalog::{Kind, Topic};
 use serde_json::Value;
 
 use crate::events::problems::TRANSIENT_MS;
@@ -151,7 +150,7 @@ fn are_related(one: &Event, other: &Event) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_status::Severity;
+    use holdfast_health::catalog::Severity;
     use serde_json::json;
 
     use super::*;

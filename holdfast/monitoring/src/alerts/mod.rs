@@ -19,14 +19,14 @@ use anyhow::Context as _;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use holdfast_config::monitoring::Alerts;
+use holdfast_health::catalog::{Kind, Severity};
 use holdfast_proto::control::Notice;
-use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_system::clock::boottime_ms;
 
 use crate::duty::{self, Duty};
 use crate::events::Event;
 use crate::events::journal::Entry;
 use crate::monitor::Monitor;
-use holdfast_status::{Kind, Severity};
 use schedule::Schedule;
 
 pub use service::server;
@@ -143,7 +143,7 @@ async fn deliver(monitor: &Monitor, target: Target, alerts: Alerts, entry: Arc<E
             monitor.set_fault(name, None);
         }
         Err(error) => {
-            let why = holdfast_logging::escape::printable(&format!("{error:#}"));
+            let why = holdfast_system::escape::printable(&format!("{error:#}"));
             tracing::warn!(event = entry.id, to = name, why, "could not deliver an alert");
             counters.failed_attempts.fetch_add(1, Ordering::Relaxed);
             let notice = Notice {

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use holdfast_health::catalog::Severity;
 use holdfast_proto::events::alerts_server::{Alerts, AlertsServer};
 use holdfast_proto::events::{TestRequest, TestResponse};
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_system::clock::unix_ms;
+use holdfast_system::escape::printable;
 use tonic::{Request, Response, Status};
 
 use super::{Target, send};
 use crate::events::{Draft, Event};
 use crate::monitor::Monitor;
-use holdfast_logging::escape::printable;
-use holdfast_status::Severity;
 
 pub struct AlertsService(Arc<Monitor>);
 

@@ -52,7 +52,7 @@ fn without_mentions(text: &str) -> String {
 mod tests {
     use super::*;
     use crate::events::Draft;
-    use holdfast_status::Severity;
+    use holdfast_health::catalog::Severity;
 
     fn text(kind: &'static str, message: &str) -> String {
         let draft = Draft::new(kind, Severity::Critical, message.to_owned())

@@ -16,7 +16,10 @@ use axum::http::HeaderMap;
 use axum::http::header::USER_AGENT;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_health::catalog::Severity;
+use holdfast_health::status::procedures::procedure_in;
+use holdfast_system::clock::unix_ms;
+use holdfast_system::escape;
 use http_body_util::BodyExt as _;
 use tonic::service::Routes;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo, UdsConnectInfo};
@@ -24,9 +27,6 @@ use tonic::{Code, Status};
 
 use crate::events::{Draft, kind};
 use crate::monitor::Monitor;
-use holdfast_logging::escape;
-use holdfast_status::Severity;
-use holdfast_status::procedures::procedure_in;
 use requests::{Effect, effect};
 
 /// The largest request that is read here. It equals gRPC's own limit.

@@ -4,8 +4,7 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
-use holdfast_status::Key;
-use holdfast_logging::escape;
+use holdfast_health::status::Key;
 use holdfast_proto::configure::ApplyRequest;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::{ChangeRequest, CheckRequest, OrderRequest, SwitchoverRequest, WaitingOrder};
@@ -17,6 +16,7 @@ use holdfast_proto::recovery::ConfirmRequest;
 use holdfast_proto::setup::{BackupSettings, DismissRequest, MigrateRequest, RestartRequest, backup_settings::Stage};
 use holdfast_proto::snapshot::{CreateRequest, DeleteRequest, RecordRequest, record_request::Fact};
 use holdfast_proto::software::AcceptRequest;
+use holdfast_system::escape;
 use prost::Message as _;
 
 /// An event names this many paths, and counts the others.

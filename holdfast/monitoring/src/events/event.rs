@@ -1,10 +1,10 @@
 //! One event, in the form that `holdfast events --json`, `/api/events` and alerts share.
 
+use holdfast_health::catalog::Severity;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use holdfast_config::redact::Redactor;
-use holdfast_status::Severity;
 
 /// Longer texts, such as the output of a unit, are cut.
 const TEXT_BYTES_MAX: usize = 2000;

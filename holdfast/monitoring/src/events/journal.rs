@@ -25,7 +25,7 @@ pub(crate) struct Entry {
     /// The time by which the event is sorted. It is `unix_ms`, unless `Journal::order` has moved the event.
     order_ms: u64,
     pub(crate) kind: String,
-    pub(crate) severity: holdfast_status::Severity,
+    pub(crate) severity: holdfast_health::catalog::Severity,
     /// The ids of the `problem-raised` events that this event ends.
     clears: Vec<String>,
     pub(crate) record: Record,
@@ -269,7 +269,7 @@ impl State {
 pub(crate) mod tests {
     use super::*;
     use crate::events::Draft;
-    use holdfast_status::Severity;
+    use holdfast_health::catalog::Severity;
 
     pub(crate) fn record(id: &str, unix_ms: u64, message: &str) -> Record {
         let mut draft = Draft::new(kind::COMMAND, Severity::Info, message.to_owned());

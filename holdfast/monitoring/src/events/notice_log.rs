@@ -69,7 +69,7 @@ mod tests {
     fn a_notice_is_logged_once_when_it_begins_and_once_when_it_ends() {
         let (mut logged, full) = (
             Logged::default(),
-            holdfast_status::Kind::DiskFull.notice("the disk is full"),
+            holdfast_health::catalog::Kind::DiskFull.notice("the disk is full"),
         );
         let down = |seconds: u64| notice(&format!("n2 is down for {seconds} s"), "");
         let nothing = (Vec::new(), Vec::new());

@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 
+use holdfast_health::catalog::{Kind, Severity};
+use holdfast_health::status::words;
 use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, CopyProgress, NodeStatus, Role};
 
 use super::{Draft, kind};
-use holdfast_status::words;
-use holdfast_status::{Kind, Severity};
 
 /// What the previous statuses showed, with which the next one is compared.
 pub(crate) struct OwnNode {

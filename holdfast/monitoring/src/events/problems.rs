@@ -6,14 +6,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use holdfast_catalog::{Topic, Mark};
-use holdfast_status::intended::is_intended;
-use holdfast_status::{Kind, Severity};
+use holdfast_health::catalog::{Kind, Mark, Severity, Topic};
+use holdfast_health::status::intended::is_intended;
+use holdfast_health::status::{Problem, problem_json, words};
 use serde_json::Value;
 
 use super::{Draft, Event, kind};
-use holdfast_status::words;
-use holdfast_status::{Problem, problem_json};
 
 /// A problem is raised once it has lasted this long. A shorter one is part of a failover or a start, which have events
 /// of their own.

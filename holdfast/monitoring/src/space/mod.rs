@@ -6,13 +6,13 @@
 
 mod forecast;
 
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::words;
 use holdfast_proto::control::Notice;
 use holdfast_replicator::write::space::{Floors, Growth, Shortage};
 use holdfast_storage::disk::Space;
 
 use self::forecast::{Forecast, Sample};
-use holdfast_status::Kind;
-use holdfast_status::words;
 
 /// A floor is reported for this long after it was last reached, because the free space tends to hover around it.
 const FLOOR_LINGER_MS: u64 = 30_000;

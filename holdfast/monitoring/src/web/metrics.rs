@@ -5,8 +5,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use holdfast_proto::UnitState;
 use holdfast_fuse_mount::traffic::{self, BOUNDS_US, Latencies};
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::Health;
+use holdfast_health::status::view::{Cluster, Node, phases};
+use holdfast_proto::UnitState;
 use holdfast_proto::control::NodeStatus;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
@@ -15,8 +18,6 @@ use prometheus_client::registry::Registry;
 
 use crate::monitor::{Monitor, Snapshot};
 use crate::targets::{self, Target};
-use holdfast_status::view::{Cluster, Node, phases};
-use holdfast_status::{Health, Kind};
 
 pub(super) const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -346,7 +347,7 @@ fn snapshots(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result {
         Some(
             node.snapshots
                 .iter()
-                .filter(|snapshot| holdfast_status::snapshot::is_readable(snapshot))
+                .filter(|snapshot| holdfast_health::status::snapshot::is_readable(snapshot))
                 .count() as f64,
         )
     })?;
@@ -354,7 +355,7 @@ fn snapshots(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     out.per_node(cluster, "snapshot_held_bytes", help, |node| {
         Some(node.snapshots.iter().map(|snapshot| snapshot.held_bytes as f64).sum())
     })?;
-    let successes = holdfast_status::snapshot::last_successes(cluster.status).into_iter();
+    let successes = holdfast_health::status::snapshot::last_successes(cluster.status).into_iter();
     out.gauge(
         "backup_last_success_timestamp_seconds",
         "When holdfast snapshot run --once-per-cluster last succeeded with this name.",

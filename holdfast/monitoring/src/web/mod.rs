@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use holdfast_config::monitoring::{Credentials, FileError, Web};
+use holdfast_health::catalog::Kind;
 use holdfast_proto::control::Notice;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::monitor::Monitor;
-use holdfast_status::Kind;
 
 const NICE: i32 = 10;
 /// Certificates and secrets are read this often, and a port that is in use is tried again.

@@ -10,12 +10,13 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_health::status as report;
+use holdfast_health::status::Health;
+use holdfast_system::clock::unix_ms;
 use serde::Deserialize;
 
 use super::{Site, access, metrics};
 use crate::events::time::parse_since;
-use holdfast_status::{self as report, Health};
 
 const NO_STATUS: &str = "the daemon is starting or has not produced a status for five seconds";
 

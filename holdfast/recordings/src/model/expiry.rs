@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Mutex;
 
-use holdfast_proto::backups::CarriedList;
 use bytes::Bytes;
+use holdfast_proto::backups::CarriedList;
 use holdfast_proto::recordings::{ExpiryPolicy, LegalHold};
 
 use super::seams::Cluster;

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use holdfast_logging::escape::printable;
 use holdfast_proto::recordings::LegalHold;
+use holdfast_system::escape::printable;
 
 use super::{Choice, Parts, Purge};
 use crate::archive::{Archive, holds};

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use futures::stream::{self, LocalBoxStream, StreamExt as _, TryStreamExt as _};
-use holdfast_beneath::{Entries, RootedPath};
-use holdfast_logging::escape;
+use holdfast_system::escape;
+use holdfast_system::safe_path::{Entries, RootedPath};
 use rustix::fs::{OFlags, RenameFlags};
 
 use super::{Mode, Pieces, Stat, Store, parse_label, with_time_limit};

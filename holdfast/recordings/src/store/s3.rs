@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, LocalBoxStream, StreamExt as _, TryStreamExt as _};
 use holdfast_config::recordings::{AccessKey, Archive as Settings};
-use holdfast_logging::escape::printable;
+use holdfast_system::escape::printable;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer, Checksum};
 use object_store::client::{HttpErrorKind, HttpRequest, HttpRequestBody, HttpService as _};
 use object_store::path::Path;

@@ -3,7 +3,8 @@
 
 use crate::node::role::Role;
 use crate::node::status::view::View;
-use holdfast_placement::{Finding, Findings, Orders};
+use holdfast_health::catalog::{Finding, Findings};
+use holdfast_health::placement::Orders;
 use holdfast_proto::control::{self as proto, AgentReport, LeaseFacts};
 
 /// The parts of vip-agent's report, and of the operator's orders, on which the active role depends.

@@ -1,4 +1,4 @@
-//! Carries out what `holdfast_placement::place` decides about where the PBX runs: a leader takes the active role,
+//! Carries out what `holdfast_health::placement::place` decides about where the PBX runs: a leader takes the active role,
 //! passes the leadership on, or moves the role to a standby. This module also withdraws a node from the cluster.
 //!
 //! `findings` collects the facts for that decision. A *finding* is one fault or drawback of a node, and the worst one
@@ -7,7 +7,8 @@
 use crate::node::role::Role;
 use crate::node::{Node, SwitchoverError};
 use crate::raft::released;
-use holdfast_placement::{self as placement, Action, Facts, Finding, Grade, History, Reason, place};
+use holdfast_health::catalog::{Finding, Grade};
+use holdfast_health::placement::{self, Action, Facts, History, Reason, place};
 use holdfast_proto::stream;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;

@@ -1,13 +1,14 @@
-//! Collects the facts on which `holdfast_placement::place` decides where the PBX runs. Nothing here decides anything;
+//! Collects the facts on which `holdfast_health::placement::place` decides where the PBX runs. Nothing here decides anything;
 //! `failover` acts on the decision.
 //!
-//! Most facts are *findings*: faults or drawbacks of a node, such as a slow disk. `holdfast_catalog::rows` lists them.
+//! Most facts are *findings*: faults or drawbacks of a node, such as a slow disk. `holdfast_health::catalog::rows` lists them.
 
 use crate::id::NodeId;
 use crate::node::Node;
 use crate::node::disk::disk_health::Fault;
 use crate::node::role::Role;
-use holdfast_placement::{self as placement, Claim, Facts, Finding, Findings, NodeFacts, Timeline, Vetoes};
+use holdfast_health::catalog::{Finding, Findings};
+use holdfast_health::placement::{self, Claim, Facts, NodeFacts, Timeline, Vetoes};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
 
@@ -46,7 +47,7 @@ impl Observed {
     }
 }
 
-/// Converts a Raft id to the node type of `holdfast_placement`.
+/// Converts a Raft id to the node type of `holdfast_health::placement`.
 pub(super) fn placement_node(id: u64) -> placement::Node {
     id.try_into()
         .expect("the configuration has three nodes, and the core knows no others")

@@ -20,7 +20,7 @@
 use crate::node::Node;
 use crate::node::disk::disk_health::Fault;
 use crate::node::role::Role;
-use holdfast_placement::Grade;
+use holdfast_health::catalog::Grade;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
 

@@ -13,8 +13,7 @@ use crate::raft::core::Core;
 use crate::raft::memory_log::OldEntries;
 use crate::raft::released;
 use crate::write::epoch::RoleEpoch;
-use holdfast_storage::resync::history_of_root;
-use holdfast_placement::{self as placement, Claim, Reason};
+use holdfast_health::placement::{self, Claim, Reason};
 use holdfast_storage::apply::Committed;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::log::admission;
@@ -23,6 +22,7 @@ use holdfast_storage::meta::Meta;
 use holdfast_storage::meta::key;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan;
+use holdfast_storage::resync::history_of_root;
 use holdfast_storage::types::{Ino, LogIndex, Term};
 use std::sync::Arc;
 

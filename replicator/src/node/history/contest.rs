@@ -31,8 +31,8 @@
 
 use super::service::Service;
 use super::span;
-use holdfast_proto::relation::Summary;
 use holdfast_proto::history::{Stage, Standing};
+use holdfast_proto::relation::Summary;
 use holdfast_storage::open::recover::Replaced;
 use holdfast_storage::store::ancestry::{Ancestry, Containment};
 use holdfast_storage::types::LogIndex;

@@ -7,9 +7,9 @@
 //! *ancestry* lists the ranges of log entries, called spans, that each term has committed.
 
 use super::span;
-use holdfast_proto::relation::Summary;
 use holdfast_proto::control::NodeStatus;
 use holdfast_proto::history::Stage;
+use holdfast_proto::relation::Summary;
 use holdfast_proto::stream::NodeState;
 use holdfast_storage::store::ancestry::{Ancestry, Span};
 use serde::{Deserialize, Serialize};

@@ -5,8 +5,8 @@
 
 use super::relation::{Own, Relation, Report, relate};
 use super::service::Period;
-use holdfast_proto::relation::{StrandedWrites, Summary};
 use holdfast_proto::history::EntryHash;
+use holdfast_proto::relation::{StrandedWrites, Summary};
 use holdfast_storage::store::ancestry::Ancestry;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

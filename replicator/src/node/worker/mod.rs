@@ -20,7 +20,7 @@ pub use repair::RepairWork;
 
 use crate::raft::core::Persisted;
 use crate::raft::memory_log::{Unread, Wanted};
-use holdfast_storage::error::{StoreError, LogError};
+use holdfast_storage::error::{LogError, StoreError};
 use holdfast_storage::integrity::check::Part;
 use raft::eraftpb::Entry;
 

@@ -9,8 +9,7 @@ use super::{Core, HERE_MS, Peer};
 use crate::raft::memory_log::OldEntries;
 use crate::raft::released;
 use crate::raft::unclean_start::{Permission, Position};
-use holdfast_catalog::Rule;
-use holdfast_placement::{Finding, Findings, Grade};
+use holdfast_health::catalog::{Finding, Findings, Grade, Rule};
 use raft::eraftpb::{Message, MessageType};
 use raft::{CAMPAIGN_PRE_ELECTION, INVALID_ID, StateRole};
 

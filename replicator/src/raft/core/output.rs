@@ -8,7 +8,7 @@ use super::merge_appends::join;
 use super::{Core, Held, Output, Persist, STATE_EVERY_MS};
 use crate::raft::memory_log::{OldEntries, from_raft};
 use crate::raft::wire::{PeerMessage, RaftMessage, travels};
-use holdfast_placement::Findings;
+use holdfast_health::catalog::Findings;
 use holdfast_proto::stream;
 use holdfast_storage::apply::Committed;
 use holdfast_storage::log::HardState;

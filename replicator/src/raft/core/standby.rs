@@ -1,12 +1,12 @@
 //! Judges the peers by their state messages: whether they could vote or take over, and how much space they have.
 //!
-//! A *finding* is one fault or drawback of a node (see `holdfast_placement`). Each node reports its own findings, and
+//! A *finding* is one fault or drawback of a node (see `holdfast_health::placement`). Each node reports its own findings, and
 //! the leader adds those that only it can see, such as a peer's lag.
 
 use super::{Core, DEFAULT_PRIORITY, HERE_MS, Peer};
 use crate::raft::memory_log::OldEntries;
 use crate::raft::released::{self, Flags};
-use holdfast_placement::{Finding, Findings};
+use holdfast_health::catalog::{Finding, Findings};
 use holdfast_proto::stream::{NodeState, Third};
 use holdfast_storage::types::LogIndex;
 

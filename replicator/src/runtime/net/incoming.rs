@@ -7,7 +7,7 @@ use crate::node::PeerEvent;
 use crate::node::lineage::Lineage;
 use crate::raft::wire::{self, PeerMessage};
 use crate::register::keys::KeyState;
-use crate::runtime::clock::boottime_ms;
+use holdfast_system::clock::boottime_ms;
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;

@@ -16,14 +16,14 @@ pub mod reach;
 pub(crate) mod retired;
 pub mod tls;
 
-pub use retired::retirement;
-pub use retired::key_fingerprint;
-pub use retired::RetiredKeys;
-pub use pacing::set_rate;
-pub use pacing::RateLimit;
 pub use greeting::{Speaker, agreed};
 pub(crate) use incoming::listen;
 pub(crate) use outgoing::Outgoing;
+pub use pacing::RateLimit;
+pub use pacing::set_rate;
+pub use retired::RetiredKeys;
+pub use retired::key_fingerprint;
+pub use retired::retirement;
 
 use crate::id::NodeId;
 use crate::node::lineage::Lineage;

@@ -6,9 +6,9 @@ use super::export::{Writes, found_in, writes_of};
 use super::ledger::WRITES_STAY;
 use super::play::{Driver, NODES, others};
 use crate::clock::SECOND;
-use holdfast_replicator::{NodeId, Conflict};
+use holdfast_health::status::Key;
 use holdfast_replicator::resync::ResyncError;
-use holdfast_status::Key;
+use holdfast_replicator::{Conflict, NodeId};
 
 const ADVICE_WORKS: &str = "doing what status advises ends in a healthy cluster";
 /// The operator gives up after this many remedies.

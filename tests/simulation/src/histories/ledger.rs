@@ -5,9 +5,9 @@ use super::export::{Writes, writes_of};
 use crate::clock::SECOND;
 use crate::machine::Machine;
 use crate::world::World;
+use holdfast_health::status::Key;
 use holdfast_proto::control::Order;
 use holdfast_proto::history::Stage;
-use holdfast_status::Key;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const WRITES_STAY: &str = "acknowledged writes stay";

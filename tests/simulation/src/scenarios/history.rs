@@ -8,9 +8,9 @@ use crate::replica::Replica;
 use crate::revert::Step;
 use crate::run::world_without_faults;
 use crate::world::World;
+use holdfast_health::status::Key;
 use holdfast_replicator::node::Command;
 use holdfast_replicator::register;
-use holdfast_status::Key;
 use holdfast_storage::types::LogIndex;
 
 /// The time within which one of two sides must stop.

@@ -6,7 +6,8 @@ use super::script::{FAILOVER_US, FOR_GOOD, NODES};
 use crate::choice::make;
 use crate::clock::SECOND;
 use crate::world::World;
-use holdfast_placement::{Finding, Findings, Reason, place};
+use holdfast_health::catalog::{Finding, Findings};
+use holdfast_health::placement::{Reason, place};
 use holdfast_storage::types::Ino;
 
 const HOLD_US: u64 = 30 * SECOND;

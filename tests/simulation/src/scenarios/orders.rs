@@ -1,7 +1,8 @@
 //! Scenarios in which findings and the operator's orders decide where the PBX runs.
 
-use holdfast_placement::{Finding, Findings, Reason, place};
-use holdfast_status::Key;
+use holdfast_health::catalog::{Finding, Findings};
+use holdfast_health::placement::{Reason, place};
+use holdfast_health::status::Key;
 
 use super::register::give_and_wait;
 use super::script::{FAILOVER_US, FOR_GOOD};

@@ -1,8 +1,8 @@
 //! Compares the answers of `holdfast why --if` with what then happens.
 
-use holdfast_placement::{Finding, Findings};
-use holdfast_status::Key;
-use holdfast_status::why::Explanation;
+use holdfast_health::catalog::{Finding, Findings};
+use holdfast_health::status::Key;
+use holdfast_health::status::why::Explanation;
 use serde_json::{Value, json};
 
 use super::register::give_and_wait;

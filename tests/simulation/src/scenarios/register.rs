@@ -5,11 +5,11 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 
+use holdfast_health::status::Key;
+use holdfast_health::status::orders::stop_on;
 use holdfast_replicator::register::configuration::{self, Decision};
 use holdfast_replicator::register::turns::{Rivals, Turn};
 use holdfast_replicator::register::{self, Environment as _};
-use holdfast_status::orders::stop_on;
-use holdfast_status::Key;
 
 use super::script::{FAILOVER_US, NODES};
 use crate::clock::SECOND;

@@ -4,10 +4,10 @@ use super::script::FAILOVER_US;
 use crate::choice::{make, write};
 use crate::clock::SECOND;
 use crate::world::World;
-use holdfast_storage::open::kept::Kept;
 use bytes::Bytes;
 use holdfast_replicator::node::disk_health::FULL_PATIENCE_MS;
 use holdfast_replicator::resync::ResyncError;
+use holdfast_storage::open::kept::Kept;
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::Ino;
 

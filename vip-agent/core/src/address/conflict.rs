@@ -2,7 +2,7 @@
 //!
 //! The VIP is never given up. A failover would not help, because the other host would conflict with the next node too.
 
-use holdfast_status::Kind;
+use holdfast_health::catalog::Kind;
 
 use std::time::Duration;
 

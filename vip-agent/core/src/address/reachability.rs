@@ -4,9 +4,7 @@
 //! Some faults show only while the node has the VIP. It remembers those as a standby, because a fault that all nodes
 //! share would otherwise cause failovers for ever.
 
-use holdfast_catalog::Fault;
-use holdfast_placement::Finding;
-use holdfast_status::Kind;
+use holdfast_health::catalog::{Fault, Finding, Kind};
 
 use std::time::Duration;
 

@@ -22,11 +22,9 @@
 
 use std::time::Duration;
 
-use holdfast_catalog::Fault;
-use holdfast_placement::Finding;
+use holdfast_health::catalog::{Fault, Finding, Kind};
 use holdfast_proto::control::ReachReport;
 use holdfast_proto::control::reach_check::State;
-use holdfast_status::Kind;
 
 use super::check::{Check, Subject};
 use super::{Position, Reach, Routes, UnitProbe, find, state};

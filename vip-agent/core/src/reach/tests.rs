@@ -291,7 +291,7 @@ proptest! {
         prop_assert_eq!(model.moves, 0);
         let mut model = Model::new(seed, &[Firewall]);
         model.pass(30);
-        prop_assert_eq!((model.moves, model.alarms(0)), (0, vec![holdfast_status::Kind::VipServiceUnverified.id()]));
+        prop_assert_eq!((model.moves, model.alarms(0)), (0, vec![holdfast_health::catalog::Kind::VipServiceUnverified.id()]));
     }
 
     #[test]

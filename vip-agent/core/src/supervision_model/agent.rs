@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_status::Kind;
+use holdfast_health::catalog::Kind;
 
 use super::service::Service;
 use super::{DATABASE, PBX, PROGRAMS_ERROR, Random};

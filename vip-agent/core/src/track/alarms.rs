@@ -1,6 +1,6 @@
 //! Raises and clears the alarms about one unit.
 
-use holdfast_status::Kind;
+use holdfast_health::catalog::Kind;
 
 use super::{Step, UNCLEAR_REPORTED_AFTER, UnitTracker};
 use crate::Goal;

@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-use holdfast_status::Kind;
+use holdfast_health::catalog::Kind;
 
 use super::{Context, Step, UnitTracker};
 use crate::Goal;

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use holdfast_status::Kind;
+use holdfast_health::catalog::Kind;
 
 use super::{POLL, Step, UnitTracker, issue_job};
 use crate::clock::Now;

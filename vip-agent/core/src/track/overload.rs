@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use holdfast_status::Kind;
+use holdfast_health::catalog::Kind;
 
 use super::{Step, UnitTracker};
 use crate::Goal;

@@ -5,7 +5,7 @@
 //! window. After that it has failed: it is retried with a growing delay, and if it is critical, `Pbx` asks for a
 //! failover. `crashes`, `dependencies` and `overload` add their own rules.
 
-use holdfast_status::Kind;
+use holdfast_health::catalog::Kind;
 
 use std::time::Duration;
 

@@ -23,9 +23,9 @@ use std::time::Duration;
 use crate::address::frames::{self, IPV4, IPV6};
 use crate::clock;
 use crate::error::{Error, Result};
-use vip_agent_core::BootMs;
 use bpf::{Hook, Map, Program};
 use program::{DROP, Direction, assemble};
+use vip_agent_core::BootMs;
 
 /// The interface index of a VIP that has no interface. Zero would match the packets that this node creates.
 const NO_INTERFACE: u32 = u32::MAX;

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use vip_agent_core::reach::Gateway;
 use futures::future::select_ok;
 use tokio::time::sleep;
+use vip_agent_core::reach::Gateway;
 
 use super::ping::REPEAT_EVERY;
 use crate::address::neighbours::Neighbours;

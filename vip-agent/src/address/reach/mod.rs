@@ -16,13 +16,13 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::sync::Arc;
 use std::time::Duration;
 
-use vip_agent_core::reach::{Gateway, Input, Job, Subject, UnitProbe};
-use vip_agent_core::{ProbeCause, VIP_SILENT_AFTER};
 use holdfast_config::{Config, Health, ReachTarget, Unit, Vip};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
+use vip_agent_core::reach::{Gateway, Input, Job, Subject, UnitProbe};
+use vip_agent_core::{ProbeCause, VIP_SILENT_AFTER};
 
 use crate::address::arrivals::Arrivals;
 use crate::error::{Error, Result, program_of};

@@ -10,9 +10,9 @@ use std::io::{self, ErrorKind, Read as _};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use vip_agent_core::reach::UnitProbe;
 use holdfast_config::{Health, SipTransport};
 use socket2::{Domain, SockFilter, Socket, Type};
+use vip_agent_core::reach::UnitProbe;
 
 use crate::clock;
 use crate::netlink::bytes_at;

@@ -3,9 +3,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use vip_agent_core::reach::UnitProbe;
 use holdfast_config::{Health, SipTarget, Unit, UnitControl};
 use hyper::Uri;
+use vip_agent_core::reach::UnitProbe;
 
 /// Returns the probes that can be sent to a VIP. The critical ones come first, because only the first of two equal
 /// probes is used.

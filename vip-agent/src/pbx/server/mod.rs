@@ -10,8 +10,8 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use holdfast_status::sameness::{OpenFiles, Settings};
 use holdfast_config::{Config, Vip, VipAddress};
+use holdfast_health::status::sameness::{OpenFiles, Settings};
 use holdfast_system::interfaces;
 use tokio::task::spawn_blocking;
 

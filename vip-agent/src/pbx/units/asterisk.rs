@@ -13,9 +13,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use vip_agent_core::Ends;
 use holdfast_system::processes::Process;
 use tokio::task::spawn_blocking;
+use vip_agent_core::Ends;
 
 use super::cgroup;
 

@@ -1,13 +1,13 @@
 //! Counts the calls in progress by running the units' `calls_command` in the background.
 
 use super::Runner;
-use vip_agent_core::BootMs;
 use futures::FutureExt as _;
 use holdfast_proto::control::Calls;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
+use vip_agent_core::BootMs;
 
 const COUNT_EVERY: Duration = Duration::from_secs(1);
 

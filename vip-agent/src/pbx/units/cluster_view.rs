@@ -8,9 +8,9 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use holdfast_status::Record;
-use vip_agent_core::{Mandate, Facts, Role, UnixMs};
+use holdfast_health::status::Record;
 use tokio::sync::watch;
+use vip_agent_core::{Facts, Mandate, Role, UnixMs};
 
 use super::lock;
 use super::records::Records;

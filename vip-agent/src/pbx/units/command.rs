@@ -12,11 +12,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use vip_agent_core::{Observation, Reported, Seen, Verb};
-use holdfast_catalog::Fault;
 use async_trait::async_trait;
 use holdfast_config::{Unit, UnitControl};
+use holdfast_health::catalog::Fault;
 use tracing::info;
+use vip_agent_core::{Observation, Reported, Seen, Verb};
 
 use super::asterisk::Scope;
 use super::kind::{self, Shared, UnitKind};

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use vip_agent_core::{Ends, Observation, Event, Intervention, Seen, Verb};
-use holdfast_catalog::Fault;
-use holdfast_status::sameness::OpenFiles;
 use async_trait::async_trait;
 use holdfast_config::{Unit, UnitControl};
+use holdfast_health::catalog::Fault;
+use holdfast_health::status::sameness::OpenFiles;
 use rustix::process::{Resource, getrlimit};
+use vip_agent_core::{Ends, Event, Intervention, Observation, Seen, Verb};
 
 use super::asterisk::Scope;
 use super::command::Command;

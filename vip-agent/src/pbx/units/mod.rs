@@ -34,13 +34,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use vip_agent_core::{BootMs, Event, Verb};
-use holdfast_catalog::Fault;
+use holdfast_health::catalog::{Fault, Kind};
 use holdfast_proto::control::Calls;
-use holdfast_status::Kind;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use vip_agent_core::{BootMs, Event, Verb};
 
 pub(crate) use binds::Binds;
 pub(crate) use cluster_view::ClusterView;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use vip_agent_core::{Observation, Reported, Seen};
 use async_trait::async_trait;
 use holdfast_config::Unit;
 use tokio::sync::Mutex;
+use vip_agent_core::{Observation, Reported, Seen};
 
 use super::asterisk::Scope;
 use super::kind::UnitKind;

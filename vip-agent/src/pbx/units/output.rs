@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use holdfast_config::redact::scrub_patterns;
-use holdfast_logging::escape::escape;
+use holdfast_system::escape::escape;
 use rustix::fs::{Mode, mkfifoat};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;

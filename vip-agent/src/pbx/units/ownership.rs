@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use holdfast_catalog::Fault;
+use holdfast_health::catalog::Fault;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 

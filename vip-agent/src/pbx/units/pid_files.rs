@@ -13,11 +13,10 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use vip_agent_core::UnixMs;
-use holdfast_beneath::RootedPath;
+use holdfast_system::safe_path::RootedPath;
 use rustix::fs::{OFlags, RenameFlags};
 use tracing::warn;
-
+use vip_agent_core::UnixMs;
 
 /// These limits bound the search on a mount with many recordings. The search is breadth-first.
 const DEPTH_MAX: usize = 4;

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use holdfast_status::Record;
+use holdfast_health::status::Record;
 
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Records(Arc<HashMap<String, String>>);

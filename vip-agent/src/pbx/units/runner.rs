@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use vip_agent_core::{Calls, Observation, ProbeCause, ProbeFailure, Outcome, Seen, Verb};
-use holdfast_catalog::Fault;
-use holdfast_status::sameness::OpenFiles;
 use holdfast_config::Unit;
+use holdfast_health::catalog::Fault;
+use holdfast_health::status::sameness::OpenFiles;
 use holdfast_system::processes::Process;
 use tokio::time::Instant;
 use tracing::{info, warn};
+use vip_agent_core::{Calls, Observation, Outcome, ProbeCause, ProbeFailure, Seen, Verb};
 
 use super::asterisk::{self, AsteriskWatch, Scope};
 use super::compose::Compose;

@@ -18,9 +18,9 @@
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use holdfast_status::{Kind, Record};
-use holdfast_catalog::Fault;
 use holdfast_config::{Unit, UnitControl};
+use holdfast_health::catalog::{Fault, Kind};
+use holdfast_health::status::Record;
 use holdfast_proto::control::DataVersion;
 
 use super::{ClusterView, Environment, lock, misconfigured};

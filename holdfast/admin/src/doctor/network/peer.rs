@@ -8,15 +8,15 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use holdfast_status::words;
-use holdfast_monitoring::clock::Stopwatch;
 use holdfast_config::{Config, Node};
+use holdfast_health::status::words;
 use holdfast_host::preflight::network::{connect, round_trip};
+use holdfast_monitoring::clock::Stopwatch;
 use holdfast_proto::control::NodeStatusRequest;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::diagnostics::diagnostics_client::DiagnosticsClient;
 use holdfast_proto::diagnostics::{ConnectBackAnswer, ConnectBackRequest};
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_system::clock::unix_ms;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 

@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use holdfast_status::words;
-use holdfast_host::local_directories::{binds, links};
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_config::preflight::files::existing_ancestor;
 use holdfast_config::{Config, link_target};
+use holdfast_health::status::words;
+use holdfast_host::local_directories::{binds, links};
 use holdfast_host::{leaving, mounts};
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 use serde::{Deserialize, Serialize};
 
-use crate::import::{self, DeepPaths, Exclusions};
 use crate::Observer;
+use crate::import::{self, DeepPaths, Exclusions};
 
 /// The space that must stay free on a volume, at most a tenth of it. The store may share the volume, and must not run
 /// out of space during the copy.

@@ -7,16 +7,17 @@
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_status::{Kind, Key, Owner, words};
-use holdfast_monitoring::clock::Stopwatch;
-use holdfast_host::jobs::Left;
 use anyhow::{Result, bail, ensure};
 use holdfast_config::{Config, Vip};
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::view::Cluster;
+use holdfast_health::status::{Key, Owner, words};
 use holdfast_host::fail2ban::Fail2ban;
+use holdfast_host::jobs::Left;
 use holdfast_host::leaving;
 use holdfast_host::preflight::network::is_local;
 use holdfast_host::{firewall, run, services};
-use holdfast_status::view::Cluster;
+use holdfast_monitoring::clock::Stopwatch;
 use holdfast_system::systemctl;
 use serde::{Deserialize, Serialize};
 

@@ -20,12 +20,13 @@ mod read_only;
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_status::{Kind, Key};
-use holdfast_host::jobs::Left;
 use anyhow::{Result, bail, ensure};
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::Key;
+use holdfast_health::status::view::Cluster;
+use holdfast_host::jobs::Left;
 use holdfast_host::leaving;
 use holdfast_host::{fail2ban::Jails, survey};
-use holdfast_status::view::Cluster;
 
 pub(super) use self::job::Job;
 use super::session::Session;

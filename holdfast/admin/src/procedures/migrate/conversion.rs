@@ -7,13 +7,13 @@
 
 use std::path::{Path, PathBuf};
 
-use holdfast_status::Key;
-use holdfast_host::local_directories::{binds, links, list};
-use holdfast_logging::escape;
 use anyhow::{Result, ensure};
 use holdfast_config::{Config, edit, text};
+use holdfast_health::status::Key;
+use holdfast_health::status::view::Cluster;
+use holdfast_host::local_directories::{binds, links, list};
 use holdfast_proto::setup::MigrateRequest;
-use holdfast_status::view::Cluster;
+use holdfast_system::escape;
 
 use super::{GUARDS_WITHIN, Job, NAME};
 use crate::migrate::Data;

@@ -10,19 +10,19 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_logging::escape;
-use holdfast_status::{Owner, words};
-use holdfast_monitoring::clock::Stopwatch;
-use holdfast_host::old_data::aside;
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, Unit};
+use holdfast_health::status::view::{Cluster, is_up};
+use holdfast_health::status::{Owner, words};
 use holdfast_host::migration;
+use holdfast_host::old_data::aside;
 use holdfast_host::preflight::network::is_local;
 use holdfast_host::{network_files, services};
+use holdfast_monitoring::clock::Stopwatch;
 use holdfast_proto::control::{Account, SharedFile};
 use holdfast_proto::setup::{Equipment, MigrateRequest};
-use holdfast_status::view::{Cluster, is_up};
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 use serde::{Deserialize, Serialize};
 
 use crate::client::block_on;
@@ -359,7 +359,7 @@ impl Job {
         // restarted although other settings still await one.
         let is_current = node
             .notices()
-            .all(|notice| notice.id != holdfast_status::Kind::ConfigPending);
+            .all(|notice| notice.id != holdfast_health::catalog::Kind::ConfigPending);
         Ok(NodeMigration {
             is_in_effect: is_restarted && is_current,
             state: State::once(is_back && is_current, format!("{name} is restarting")),
@@ -574,7 +574,8 @@ impl Job {
     fn is_configured(&self, cx: &Context<'_>) -> bool {
         holdfast_config::load_without_keys(&cx.config_file).is_ok_and(|Config { units, .. }| {
             let is_bound = |directory| holdfast_host::local_directories::binds(&units).contains(directory);
-            let is_converted = holdfast_host::local_directories::links(&units).is_empty() && self.data.directories().iter().all(is_bound);
+            let is_converted = holdfast_host::local_directories::links(&units).is_empty()
+                && self.data.directories().iter().all(is_bound);
             !units.is_empty() && (is_converted || !self.is_conversion)
         })
     }

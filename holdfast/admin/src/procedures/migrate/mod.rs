@@ -12,14 +12,14 @@ mod steps;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_status::words;
-use holdfast_logging::escape;
-use holdfast_host::old_data::aside;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_config::{Config, UnitControl, text};
+use holdfast_health::status::words;
 use holdfast_host::likeness;
+use holdfast_host::old_data::aside;
 use holdfast_host::procedures::OLD_MIGRATION_MARKER;
 use holdfast_proto::setup::MigrateRequest;
+use holdfast_system::escape;
 
 pub use self::conversion::add_directories;
 pub use self::conversion::convert_links;

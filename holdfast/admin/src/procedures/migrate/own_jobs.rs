@@ -1,11 +1,11 @@
 //! The part of a migration that concerns the site's own cron jobs, timers and backups. `holdfast_host::jobs` finds,
 //! guards and copies them.
 
-use holdfast_logging::escape;
 use anyhow::{Result, ensure};
 use holdfast_config::binds::Mounts;
 use holdfast_host::jobs::{self, Fate, Plan};
 use holdfast_proto::setup::{Equipment, MigrateRequest};
+use holdfast_system::escape;
 
 use super::Job;
 use crate::client::block_on;

@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-use holdfast_status::Key;
+use holdfast_health::status::Key;
 
 use crate::migrate::Stage;
 use crate::runner::{Action, Check, Effect, Mark, Procedure, Step};

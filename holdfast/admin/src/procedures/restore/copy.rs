@@ -3,10 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
-use holdfast_host::local_directories::{binds, links};
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
-use holdfast_beneath::RootedPath;
+use holdfast_host::local_directories::{binds, links};
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 use rustix::fs::RenameFlags;
 
 use super::download::{Download, classes};
@@ -36,14 +36,14 @@ impl Get<'_> {
         let name = escape::path(self.path);
         let directories = Vec::from_iter(binds(&config.units).into_iter().chain(links(&config.units)));
         // The path may lead through symbolic links, and may no longer exist.
-        let resolved = holdfast_beneath::resolve(self.path).ok();
+        let resolved = holdfast_system::safe_path::resolve(self.path).ok();
         let relative = (resolved.iter().map(PathBuf::as_path).chain([self.path]))
             .find_map(|path| in_mount(path, &config.mount.path, &directories))
             .with_context(|| format!("expected a path in a replicated directory; got {name}"))?;
         let selection =
             Selection::of_path(&config.mount.path, &relative).with_context(|| format!("cannot get {name}"))?;
 
-        let to = RootedPath::open_root(&holdfast_beneath::resolve(self.to)?)
+        let to = RootedPath::open_root(&holdfast_system::safe_path::resolve(self.to)?)
             .with_context(|| format!("--to {}", escape::path(self.to)))?;
         let ensure_free = |copy: &RootedPath| {
             let taken = escape::path(copy.path());

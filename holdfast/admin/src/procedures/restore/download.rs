@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
-use holdfast_monitoring::clock::Clock;
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, ensure};
-use holdfast_beneath::RootedPath;
+use holdfast_monitoring::clock::Clock;
 use holdfast_proto::control::{Classes, ClusterStatus, ListClassesRequest};
 use holdfast_recordings::deletions::KEPT_FOR_MS;
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 
 use crate::backup::{self, Backup, Repository, deleted::Filter};
 use crate::client::{ANSWER_WITHIN, block_on};

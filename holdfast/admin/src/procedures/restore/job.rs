@@ -9,14 +9,14 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_config::defaults::SET_ASIDE;
-use holdfast_logging::escape;
 use anyhow::{Context as _, Result, bail};
-use holdfast_beneath::RootedPath;
+use holdfast_config::defaults::SET_ASIDE;
 use holdfast_host::SETTINGS_FILE;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::software::RestoredRequest;
 use holdfast_proto::software::software_client::SoftwareClient;
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 use serde::{Deserialize, Serialize};
 
 use super::download::{Download, classes, work_directory};

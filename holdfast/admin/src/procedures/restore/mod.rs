@@ -12,13 +12,13 @@ mod job;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_status::Key;
-use holdfast_logging::escape;
-use holdfast_host::restore_marker::Origin;
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_beneath::RootedPath;
+use holdfast_health::status::Key;
+use holdfast_health::status::view::Cluster;
+use holdfast_host::restore_marker::Origin;
 use holdfast_proto::control::ClusterStatus;
-use holdfast_status::view::Cluster;
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 
 pub use self::copy::Get;
 use self::download::{Download, classes, work_directory};
@@ -26,10 +26,10 @@ pub(super) use self::job::Job;
 use super::session::Session;
 use super::{Context, Ended, record};
 use crate::backup::{Backup, Repository, Site, check_room, checksums, holds::Holds};
+use crate::pbx;
 use crate::restore::marker::{Marker, active_here, lock, name_by_time};
 use crate::restore::{Comparison, Rules, Selection};
 use crate::runner::{Action, Check, Effect, Procedure, Step};
-use crate::pbx;
 
 pub const NAME: &str = holdfast_host::restore_marker::RESTORE;
 

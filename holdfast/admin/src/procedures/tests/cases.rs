@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_status::Key;
+use holdfast_health::status::Key;
 use serde_json::json;
 
 use super::model::{Model, NAMES};
@@ -84,7 +84,11 @@ fn migration_with(name: &'static str, begun: Option<Stage>, starts_pbx: bool, mo
         node.is_prepared = begun == Some(Stage::Start);
     }
     if begun.is_some() {
-        for key in [Key::Stop.to_string(), Key::Drain("n2").to_string(), Key::Drain("n3").to_string()] {
+        for key in [
+            Key::Stop.to_string(),
+            Key::Drain("n2").to_string(),
+            Key::Drain("n3").to_string(),
+        ] {
             model.set_order(&key, true, None);
         }
     }
@@ -140,7 +144,11 @@ pub(super) fn cases() -> Vec<Case> {
             procedure: leave::procedure(
                 "n1",
                 [1, 2],
-                vec![Key::Stop.to_string(), Key::Drain("n2").to_string(), Key::Drain("n3").to_string()],
+                vec![
+                    Key::Stop.to_string(),
+                    Key::Drain("n2").to_string(),
+                    Key::Drain("n3").to_string(),
+                ],
                 Duration::ZERO,
             ),
             model: serving_cluster(),

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use holdfast_status::{Key, leaving_node};
 use anyhow::{Result, bail};
+use holdfast_health::status::{Key, leaving_node};
 use holdfast_host::procedures::Request;
 
 use super::model::{Model, NAMES};
@@ -163,7 +163,9 @@ impl Model {
         let is_needed = progress.is_some_and(|progress| progress.orders.contains(&key)) && !self.nodes[0].is_out;
         let is_refused = match command {
             _ if leaving_node(&self.orders, Key::parse(&key).unwrap(), on, 0).is_some() => true,
-            Command::Drain(node) => (0..3).all(|other| other == node || self.has_order(&Key::Drain(NAMES[other]).to_string())),
+            Command::Drain(node) => {
+                (0..3).all(|other| other == node || self.has_order(&Key::Drain(NAMES[other]).to_string()))
+            }
             Command::Start => is_needed || self.has_marker,
             Command::Undrain(_) => is_needed,
             _ => false,

@@ -11,7 +11,7 @@ mod model;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use holdfast_status::Key;
+use holdfast_health::status::Key;
 
 use self::cases::{Case, case, cases, identified, migration, restore, serving_cluster};
 use self::faults::{Command, Death, Fault, Moment};
@@ -85,11 +85,13 @@ fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Promise {
     let is_restore = case.name.starts_with("restore");
     let is_excused = fault == Fault::KeepsFailing || (fault == Fault::Loses(0) && !is_restore) || is_installation;
     // Release 0.2.0 has left the PBX stopped like this, and the model's operator does not repeat the command.
-    let is_as_found = !case.model.serves() && !is_restore && model.has_order(&Key::Stop.to_string()) && model.record.is_none();
+    let is_as_found =
+        !case.model.serves() && !is_restore && model.has_order(&Key::Stop.to_string()) && model.record.is_none();
     if !serves_or_is_told_not_to(&model) && !is_as_found {
         check(is_excused, "the PBX is down")?;
         let is_reported = progress.as_ref().is_some_and(|progress| progress.failure.is_some());
-        let has_other_alarm = model.has_marker || model.has_order(&Key::Stop.to_string()) || model.nodes[0].is_down || is_installation;
+        let has_other_alarm =
+            model.has_marker || model.has_order(&Key::Stop.to_string()) || model.nodes[0].is_down || is_installation;
         check(is_reported || has_other_alarm, "the PBX is down without an alarm")?;
     }
 
@@ -386,7 +388,10 @@ fn a_stopped_pbx_stays_stopped() {
     model.failing = Some(Action::Prepare(2));
     assert!(matches!(run(&mut model, procedure, false), Some(Outcome::Postponed(_))));
     let progress = model.record.unwrap().progress();
-    assert_eq!((progress.orders, &*progress.step), (vec![Key::Drain("n3").to_string()], "Preparing n3"));
+    assert_eq!(
+        (progress.orders, &*progress.step),
+        (vec![Key::Drain("n3").to_string()], "Preparing n3")
+    );
 }
 
 #[test]
@@ -403,7 +408,11 @@ fn completing_the_migration_of_an_earlier_release_leaves_a_serving_pbx_alone() {
         is_restarted: true,
     };
     let mut model = serving_cluster();
-    model.failing = Some(Action::Give(vec![Key::Stop.to_string(), Key::Drain("n2").to_string(), Key::Drain("n3").to_string()]));
+    model.failing = Some(Action::Give(vec![
+        Key::Stop.to_string(),
+        Key::Drain("n2").to_string(),
+        Key::Drain("n3").to_string(),
+    ]));
     assert_eq!(
         run(&mut model, identified(plan.procedure()), false),
         Some(Outcome::Finished)

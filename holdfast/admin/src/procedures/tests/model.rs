@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use holdfast_status::{End, Key, Owner};
 use anyhow::{Result, bail, ensure};
+use holdfast_health::status::{End, Key, Owner};
 use holdfast_host::procedures::Request;
 use holdfast_proto::control::{Order, Orders};
 
@@ -127,7 +127,8 @@ impl Model {
 
     /// Returns true if the cluster wants the PBX to run on the active node.
     fn is_wanted(&self) -> bool {
-        let runs = |node: usize| self.nodes[node].has_units && !self.has_order(&Key::LocalStop(NAMES[node]).to_string());
+        let runs =
+            |node: usize| self.nodes[node].has_units && !self.has_order(&Key::LocalStop(NAMES[node]).to_string());
         self.active.is_some_and(runs) && !self.has_order(&Key::Stop.to_string()) && !self.has_marker
     }
 
@@ -188,7 +189,9 @@ impl Model {
         let is_unprepared = self.active.is_some_and(|node| !self.nodes[node].is_prepared);
         let broken = match self.cluster_serves() {
             _ if !self.operators_orders.is_subset(&self.orders_in_force()) => Some("an operator's order was ended"),
-            _ if self.runs_alone && self.operators_orders.contains(&Key::Stop.to_string()) => Some("an operator's stop was ignored"),
+            _ if self.runs_alone && self.operators_orders.contains(&Key::Stop.to_string()) => {
+                Some("an operator's stop was ignored")
+            }
             _ if self.has_address_alone && self.active.is_some() => Some("two servers have the address"),
             _ if self.runs_alone && (!self.is_copy_installed || self.copied_out != Some(self.calls)) => {
                 Some("calls are missing after leaving")
@@ -265,7 +268,10 @@ impl Model {
             Action::Restart(node) => {
                 ensure!(!self.nodes[*node].is_down, "the node is down");
                 let is_dispensable = self.nodes.iter().all(|other| !other.is_down) && self.active != Some(*node);
-                ensure!(is_dispensable || self.has_order(&Key::Stop.to_string()), "the daemon refuses");
+                ensure!(
+                    is_dispensable || self.has_order(&Key::Stop.to_string()),
+                    "the daemon refuses"
+                );
                 let node = &mut self.nodes[*node];
                 node.instance += 1;
                 node.is_outdated = false;

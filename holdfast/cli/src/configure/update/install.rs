@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_admin::profile::update::Site;
-use holdfast_logging::escape::printable;
 use anyhow::{Result, anyhow, bail};
 use holdfast_admin::nodes::Nodes;
+use holdfast_admin::profile::update::Site;
 use holdfast_config::Config;
 use holdfast_host::profiles::Record;
 use holdfast_proto::control::SharedFile;
+use holdfast_system::escape::printable;
 
 use crate::configure::Apply;
 use crate::local;

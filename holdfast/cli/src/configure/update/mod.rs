@@ -12,16 +12,16 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use holdfast_status::words;
-use holdfast_logging::escape::{self, printable};
-use holdfast_admin::profile::update::{self, Difference, Site};
-use holdfast_admin::profile::Profile as Definition;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use holdfast_admin::procedures::migrate::{NAME, add_directories};
+use holdfast_admin::profile::Profile as Definition;
+use holdfast_admin::profile::update::{self, Difference, Site};
 use holdfast_config::{Config, Unit, defaults, edit, text};
+use holdfast_health::status::words;
 use holdfast_host::profiles::{RECORD_FILE, Record};
 use holdfast_proto::control::SharedFile;
+use holdfast_system::escape::{self, printable};
 
 use self::install::with_contents;
 use super::status_for_change;

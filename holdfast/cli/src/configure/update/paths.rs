@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use holdfast_host::local_directories::{binds, links};
-use holdfast_admin::profile::Profile;
 use anyhow::Result;
+use holdfast_admin::profile::Profile;
 use holdfast_config::Config;
+use holdfast_host::local_directories::{binds, links};
 
 use crate::migrate::discovery::{Discovery, Questions};
 

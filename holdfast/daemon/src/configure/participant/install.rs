@@ -3,11 +3,11 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use holdfast_logging::escape;
 use holdfast_config::edit::Replacement;
 use holdfast_config::{ConfigError, edit, text};
 use holdfast_replicator::register::configuration::{self, Decision};
 use holdfast_storage::error::chain;
+use holdfast_system::escape;
 use tonic::Status;
 
 use super::ParticipantService;

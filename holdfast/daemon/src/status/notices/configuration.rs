@@ -1,12 +1,13 @@
 //! Notices about the configuration, the certificates and the clock.
 
-use holdfast_status::{Kind, words};
-use holdfast_logging::escape;
 use holdfast_config::summary;
 use holdfast_config::tls_files::End;
 use holdfast_config::units_fingerprint;
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::words;
 use holdfast_proto::control::Members;
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_system::clock::unix_ms;
+use holdfast_system::escape;
 
 use super::Notices;
 use crate::status::clocks;

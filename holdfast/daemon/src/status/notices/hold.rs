@@ -2,10 +2,11 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use holdfast_status::{Kind, words};
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::words;
 use holdfast_proto::control::NodeStatus;
 use holdfast_replicator::node::view::View;
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_system::clock::unix_ms;
 
 use super::Notices;
 

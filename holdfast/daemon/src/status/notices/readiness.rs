@@ -1,9 +1,8 @@
-//! This node's findings, with their details. `holdfast_status` adds the findings that only the peers can see.
+//! This node's findings, with their details. `holdfast_health::status` adds the findings that only the peers can see.
 
-use holdfast_status::words;
-use holdfast_status::agent_report::{findings_of, sentences_of};
-use holdfast_catalog::Rule;
-use holdfast_placement::{Finding, Findings};
+use holdfast_health::catalog::{Finding, Findings, Rule};
+use holdfast_health::status::agent_report::{findings_of, sentences_of};
+use holdfast_health::status::words;
 use holdfast_proto::control::AgentReport;
 use holdfast_replicator::node::view::View;
 

@@ -1,7 +1,7 @@
 //! Reports a PBX that spends its time waiting for writes to its recordings.
 
-use holdfast_status::Kind;
 use holdfast_fuse_mount::traffic::waiting_writers;
+use holdfast_health::catalog::Kind;
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::key;
 use holdfast_storage::meta::record::Inode;

@@ -1,9 +1,10 @@
 //! Notices about the stores and disks of this node and its peers.
 
-use holdfast_status::{Kind, words};
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::words;
 use holdfast_replicator::node::disk_health::Fault;
 use holdfast_replicator::resync::{Failure, ResyncError};
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_system::clock::unix_ms;
 
 use super::Notices;
 

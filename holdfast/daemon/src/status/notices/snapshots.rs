@@ -1,8 +1,9 @@
 //! Notices about snapshots that ended early, backups and restores.
 
 use super::Notices;
-use holdfast_status::{Kind, jobs};
-use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_health::catalog::Kind;
+use holdfast_health::status::jobs;
+use holdfast_system::clock::unix_ms;
 use std::sync::atomic::Ordering;
 
 impl Notices<'_> {
@@ -29,14 +30,22 @@ impl Notices<'_> {
         if let Some(what) = jobs::overdue(&given, unix_ms()) {
             self.raise(Kind::BackupOverdue, what);
         }
-        self.found.extend(holdfast_status::backups::notices(&given, unix_ms()));
-        let lacks = holdfast_status::site::notices(&given, sources.monitor.sends_alerts(), unix_ms());
+        self.found
+            .extend(holdfast_health::status::backups::notices(&given, unix_ms()));
+        let lacks = holdfast_health::status::site::notices(&given, sources.monitor.sends_alerts(), unix_ms());
         self.found.extend(lacks);
         if sources.backup.is_restoring.load(Ordering::Relaxed) {
             let what = "a restore from a backup is unfinished, so no node starts the PBX";
             self.raise(Kind::RestoreUnfinished, what);
         } else if sources.backup.has_set_aside.load(Ordering::Relaxed) {
-            let directory = holdfast_logging::escape::path(sources.local.config.mount.path.join(holdfast_config::defaults::SET_ASIDE));
+            let directory = holdfast_system::escape::path(
+                sources
+                    .local
+                    .config
+                    .mount
+                    .path
+                    .join(holdfast_config::defaults::SET_ASIDE),
+            );
             self.raise(
                 Kind::RestoreFilesKept,
                 format!("{directory} has the files that a restore has set aside"),

@@ -7,8 +7,8 @@ use std::os::fd::AsRawFd as _;
 use std::process::Command;
 use std::time::Duration;
 
-use vip_agent_core::BootMs;
 use socket2::SockRef;
+use vip_agent_core::BootMs;
 
 use super::super::program::LOOPBACK;
 use super::super::{Gate, silences};

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_status::sameness::OpenFiles;
 use holdfast_config::compose::Remarks;
+use holdfast_health::status::sameness::OpenFiles;
 
 use super::container::Container;
 use super::project::Project;

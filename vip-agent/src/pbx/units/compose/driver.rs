@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use vip_agent_core::{BootMs, Intervention};
 use futures::future::{AbortHandle, Abortable, BoxFuture, OptionFuture, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use holdfast_config::{Unit, UnitControl, preflight};
 use tokio::sync::{mpsc, oneshot, watch};
+use vip_agent_core::{BootMs, Intervention};
 
 use super::Compose;
 use super::calls::{Answer, Call, Event, Failure};

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use std::time::Duration;
 
-use holdfast_status::sameness::OpenFiles;
 use bollard::errors::Error as ApiError;
 use bollard::exec::StartExecOptions;
 use bollard::models::{
@@ -19,6 +18,7 @@ use bollard::query_parameters::{
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
 use futures::{Stream, TryStreamExt as _, future};
+use holdfast_health::status::sameness::OpenFiles;
 use holdfast_proto::control::Listener;
 use holdfast_system::docker::ImageContent;
 use tokio::sync::mpsc;

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use vip_agent_core::{BootMs, Now};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use holdfast_config::compose::review;
 use holdfast_config::{Compose, preflight};
 use holdfast_system::docker;
+use vip_agent_core::{BootMs, Now};
 
 use super::calls::{Answer, Call, Failure, Files, Processes, Up};
 use super::cgroups::Cgroups;

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use vip_agent_core::{Observation, Reported, Seen, Verb};
-use holdfast_status::sameness::OpenFiles;
 use async_trait::async_trait;
 use holdfast_config::{Unit, UnitControl};
+use holdfast_health::status::sameness::OpenFiles;
+use vip_agent_core::{Observation, Reported, Seen, Verb};
 
 use super::{Compose, Mode};
 use crate::error::Result;

@@ -24,10 +24,10 @@ mod simulation;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use vip_agent_core::{Check, Goal, Intervention, ServiceSeen};
 use holdfast_config::Unit;
 use holdfast_proto::control::Listener;
 use tokio::sync::{mpsc, oneshot, watch};
+use vip_agent_core::{Check, Goal, Intervention, ServiceSeen};
 
 use self::container::Container;
 use self::driver::{Driver, Message, Published};

@@ -4,9 +4,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use holdfast_catalog::Fault;
-use holdfast_logging::escape;
-use holdfast_status::Kind;
+use holdfast_health::catalog::{Fault, Kind};
+use holdfast_system::escape;
 
 use super::Runner;
 use crate::pbx::probes;

@@ -1,5 +1,5 @@
-use vip_agent_core::{Check, UnitPolicy};
 use holdfast_config::{Health, SipTarget, SipTransport, UnitControl};
+use vip_agent_core::{Check, UnitPolicy};
 
 use super::*;
 

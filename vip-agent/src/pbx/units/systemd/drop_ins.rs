@@ -17,11 +17,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use vip_agent_core::BootMs;
-use holdfast_config::service_files::{self, ServiceFile, Template};
 use anyhow::{Context as _, Result, ensure};
+use holdfast_config::service_files::{self, ServiceFile, Template};
 use holdfast_system::systemctl;
 use tracing::info;
+use vip_agent_core::BootMs;
 
 use super::certbot;
 use super::permit::{self, Permit};

@@ -17,11 +17,11 @@ mod starts;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use vip_agent_core::systemd::{End, History, Reading};
-use vip_agent_core::Intervention;
-use holdfast_status::sameness::OpenFiles;
+use holdfast_health::status::sameness::OpenFiles;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
+use vip_agent_core::Intervention;
+use vip_agent_core::systemd::{End, History, Reading};
 use zbus::zvariant::DynamicType;
 use zbus::{Connection, Message, OwnedObjectPath, OwnedVariant};
 

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use vip_agent_core::{Observation, Intervention, Seen};
-use holdfast_status::sameness::OpenFiles;
 use async_trait::async_trait;
+use holdfast_health::status::sameness::OpenFiles;
 use tracing::warn;
+use vip_agent_core::{Intervention, Observation, Seen};
 
 use super::{Systemd, freepbx, journal};
 use crate::error::{Error, Result};

@@ -6,10 +6,10 @@ use std::num::NonZeroUsize;
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
-use vip_agent_core::BootMs;
-use vip_agent_core::systemd::{Asker, History, ServiceResult};
 use futures::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
+use vip_agent_core::BootMs;
+use vip_agent_core::systemd::{Asker, History, ServiceResult};
 use zbus::message::Type;
 use zbus::{Connection, MatchRule, Message, MessageStream, OwnedObjectPath, OwnedVariant};
 

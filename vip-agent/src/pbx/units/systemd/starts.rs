@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use vip_agent_core::{Requester, Starts};
 use tokio::io::AsyncWriteExt as _;
 use tracing::{info, warn};
+use vip_agent_core::{Requester, Starts};
 
 use super::Service;
 use crate::error::{Error, Result};

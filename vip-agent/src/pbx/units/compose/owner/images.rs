@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use holdfast_status::Record;
-use vip_agent_core::{BootMs, Goal};
+use holdfast_health::status::Record;
 use tracing::warn;
+use vip_agent_core::{BootMs, Goal};
 
 use super::{Effect, Owner, Poll, Since, Step, catch_failure, poll_all};
 use crate::pbx::units::compose::calls::{Call, Files, Image, Request};

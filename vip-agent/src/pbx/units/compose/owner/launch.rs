@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use vip_agent_core::{BootMs, Goal};
 use tracing::{info, warn};
+use vip_agent_core::{BootMs, Goal};
 
 use super::create::Creation;
 use super::halt::{Kill, Release, Scope};

@@ -53,8 +53,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use vip_agent_core::{Mandate, BootMs, Now, Check, Intervention};
 use holdfast_config::Unit;
+use vip_agent_core::{BootMs, Check, Intervention, Mandate, Now};
 
 pub(crate) use self::launch::Mode;
 use self::ledger::{Ledger, Since};

@@ -4,10 +4,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use holdfast_catalog::Fault;
 use holdfast_config::compose::Remarks;
-use holdfast_placement::Finding;
-use holdfast_status::{Kind, words};
+use holdfast_health::catalog::{Fault, Finding, Kind};
+use holdfast_health::status::words;
 
 use super::{Owner, Poll, Since, Step, catch_failure};
 use crate::pbx::units::compose::calls::Call;

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_status::{Kind, Record};
-use holdfast_catalog::Fault;
+use holdfast_health::catalog::{Fault, Kind};
+use holdfast_health::status::Record;
 use holdfast_proto::control::{DataVersion, RecordedImage};
 use holdfast_system::docker::COPY_REPOSITORY;
 

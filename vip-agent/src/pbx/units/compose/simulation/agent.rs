@@ -4,10 +4,10 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use vip_agent_core::{Check, Core, Duty, Event, Outcome, Policy, Seen, Verb};
 use holdfast_config::{Unit, UnitControl};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
+use vip_agent_core::{Check, Core, Duty, Event, Outcome, Policy, Seen, Verb};
 
 use super::machine::{FILE, Machine, SERVICES};
 use super::world::GRACE_MS;

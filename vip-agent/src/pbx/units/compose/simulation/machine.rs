@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use vip_agent_core::{BootMs, Now, UnixMs};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use holdfast_fake_docker::{Clock, Container, Docker, Refusal, sleep_until};
 use serde_json::{Value, json};
+use vip_agent_core::{BootMs, Now, UnixMs};
 
 use crate::pbx::units::compose::calls::{Answer, Call, Failure, Files, Processes, Up};
 use crate::pbx::units::compose::host::Host;

@@ -22,8 +22,8 @@ use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use holdfast_fake_docker::Faults;
+use holdfast_health::catalog::Kind;
 use holdfast_proto::control::Role;
-use holdfast_status::Kind;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 

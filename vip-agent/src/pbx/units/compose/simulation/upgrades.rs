@@ -1,7 +1,7 @@
 //! The vendor's upgrade after `holdfast pbx stop`, and starts by hand of the image that it has replaced.
 
 use holdfast_fake_docker::Faults;
-use holdfast_status::Kind;
+use holdfast_health::catalog::Kind;
 
 use super::machine::SERVICES;
 use super::play_seeds;

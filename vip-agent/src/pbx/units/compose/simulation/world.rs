@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 
-use vip_agent_core::{Facts, role_report, BootMs, Event};
 use holdfast_fake_docker::Docker;
-use holdfast_placement::Finding;
+use holdfast_health::catalog::{Finding, Kind};
 use holdfast_proto::control::{LeaseFacts, Role};
-use holdfast_status::Kind;
 use holdfast_system::docker::{COPY_REPOSITORY, ImageContent};
 use tokio::sync::watch;
+use vip_agent_core::{BootMs, Event, Facts, role_report};
 
 use super::agent::Agent;
 use super::machine::{Machine, SERVICES};

@@ -1,0 +1,56 @@
+//! Interprets the cluster's status: the verdict, the problems, what an operator has set, and their JSON form.
+//!
+//! The input is a `ClusterStatus`, in which the daemon that was asked has collected the status of all three nodes. Each
+//! node reports *notices* about what is wrong with it. [`assess`] merges them, and what follows from comparing the
+//! nodes, into a list of *problems* and one *verdict*: ok, degraded or critical.
+//!
+//! Everything here is a pure function of its input, so the commands, the alerts and the web page agree.
+//!
+//! The crate also defines the keys of the *register*, the small key-value store through which the nodes share the
+//! operator's orders and other values outside the replicated log.
+
+pub mod absence;
+pub mod agent_report;
+mod assess;
+pub mod backups;
+mod facts;
+mod headline;
+pub mod intended;
+pub mod jobs;
+mod json;
+mod keys;
+pub mod leadership;
+mod network;
+mod node;
+pub mod orders;
+mod ownership;
+mod planned;
+mod problem;
+pub mod procedures;
+mod quorum;
+mod readiness;
+pub mod requirements;
+pub mod sameness;
+mod service;
+pub mod site;
+pub mod snapshot;
+pub mod software;
+#[cfg(test)]
+mod tests;
+pub mod view;
+pub mod why;
+pub mod words;
+
+pub use assess::{assess, daemon_unreachable};
+pub use headline::headline;
+pub use headline::why_ready_is_not_enough;
+pub use json::failover as failover_json;
+pub use json::{json, json_without_daemon, problem as problem_json, snapshot as snapshot_json};
+pub use keys::Key;
+pub use keys::Pair;
+pub use keys::Record;
+pub use ownership::End;
+pub use ownership::Owner;
+pub use ownership::leaving_node;
+pub use problem::{Assessment, Health, Problem};
+pub use readiness::correct_readiness;

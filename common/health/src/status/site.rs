@@ -1,0 +1,70 @@
+//! Reports a PBX that has been in the cluster for a day without backups or without alerts. The operator ends each
+//! problem by setting that up, or by declining it.
+
+use holdfast_proto::control::{Notice, Orders};
+
+use crate::catalog::Kind;
+use crate::status::jobs;
+use crate::status::keys::Key;
+
+const GRACE_MS: u64 = 24 * 3_600_000;
+
+/// Returns the alarms. `sends_alerts` is true if the configuration has a receiver.
+pub fn notices(given: &Orders, sends_alerts: bool, now_unix_ms: u64) -> Vec<Notice> {
+    let since = Key::HasPbx.in_force(given);
+    if since.is_none_or(|order| now_unix_ms.saturating_sub(order.unix_ms) < GRACE_MS) {
+        return Vec::new();
+    }
+    let mut found = Vec::new();
+    // `holdfast backup expect never` counts as a setup.
+    if Key::BackupsSetUp.in_force(given).is_none() && jobs::last_success(given, jobs::BACKUP).is_none() {
+        found.push(Notice {
+            advice:
+                "Run `holdfast backup setup`. If you back up a snapshot yourself, or want no backups, run `holdfast \
+                     backup expect never`."
+                    .to_owned(),
+            ..Kind::BackupOverdue.notice("no backups are set up, and a server's own backup may lack the PBX")
+        });
+    }
+    if !sends_alerts && Key::NoAlerts.in_force(given).is_none() {
+        found.push(Notice {
+            advice: "Set a receiver in [alerts]; see docs/monitoring.md. If another system watches the cluster, run \
+                     `holdfast alerts decline`."
+                .to_owned(),
+            ..Kind::AlertFailed.notice("no alerts are set up, so nobody learns of a failure")
+        });
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::control::Order;
+
+    use super::*;
+
+    #[test]
+    fn each_lack_is_a_problem_after_a_day_until_it_is_set_up_or_declined() {
+        let ids = |keys: &[Key<'_>], sends_alerts, now_unix_ms| {
+            let mut given = Orders::default();
+            for key in keys {
+                let order = Order {
+                    on: true,
+                    ..Order::default()
+                };
+                given.by_key.insert(key.to_string(), order);
+            }
+            let found = notices(&given, sends_alerts, now_unix_ms);
+            Vec::from_iter(found.into_iter().map(|notice| notice.id)).join(" ")
+        };
+        assert_eq!(ids(&[], false, GRACE_MS), "");
+        assert_eq!(ids(&[Key::HasPbx], false, GRACE_MS - 1), "");
+        assert_eq!(ids(&[Key::HasPbx], false, GRACE_MS), "backup-overdue alert-failed");
+        assert_eq!(ids(&[Key::HasPbx], true, GRACE_MS), "backup-overdue");
+        assert_eq!(ids(&[Key::HasPbx, Key::BackupsSetUp], false, GRACE_MS), "alert-failed");
+        assert_eq!(
+            ids(&[Key::HasPbx, Key::BackupsSetUp, Key::NoAlerts], false, GRACE_MS),
+            ""
+        );
+    }
+}
