@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use holdfast_storage::meta::class::Class;
-use std::sync::{Arc, PoisonError, RwLock};
+use parking_lot::RwLock;
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
@@ -34,7 +35,7 @@ impl Default for Options {
 impl Options {
     pub(crate) fn current_classes(&self) -> Arc<[ClassRule]> {
         match &self.changing_classes {
-            Some(shared) => shared.0.read().unwrap_or_else(PoisonError::into_inner).clone(),
+            Some(shared) => shared.0.read().clone(),
             None => self.classes.clone(),
         }
     }
@@ -46,7 +47,7 @@ pub struct SharedClasses(Arc<RwLock<Arc<[ClassRule]>>>);
 
 impl SharedClasses {
     pub fn set(&self, rules: Arc<[ClassRule]>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = rules;
+        *self.0.write() = rules;
     }
 }
 

@@ -7,8 +7,9 @@
 
 use crate::protocol::reply::Refuse;
 use holdfast_replicator::write::request::Failure;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 /// A reply that only one of two threads sends: the one that finishes the read, or the one that enforces the deadline.
 pub(crate) struct PendingReply<R>(Mutex<Option<R>>);
@@ -19,7 +20,7 @@ impl<R> PendingReply<R> {
     }
 
     pub(crate) fn take(&self) -> Option<R> {
-        self.0.lock().expect("no panic under the lock").take()
+        self.0.lock().take()
     }
 }
 
@@ -71,7 +72,7 @@ impl ReadPool {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic under the lock")
+        self.0.lock()
     }
 
     /// Calls `read` on this thread if a slot is free, and otherwise queues it. After its own read, this thread runs the

@@ -7,9 +7,10 @@ use crate::node::script::{Life, Step, borders, steps};
 use holdfast_storage::disk::sim::{SimDisk, SimFile};
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow, Space};
 use holdfast_storage::store::checkpoint;
+use parking_lot::Mutex;
 use proptest::prelude::*;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 type Hook = Box<dyn FnMut() + Send>;
 
@@ -34,12 +35,12 @@ impl Beside {
     }
 
     fn set(&self, hook: Option<Hook>) {
-        *self.hook.lock().expect("no panic inside") = hook;
+        *self.hook.lock() = hook;
     }
 
     /// Calls the hook. The hook's own disk calls do not trigger it again.
     fn fire(&self) {
-        let hook = self.hook.lock().expect("no panic inside").take();
+        let hook = self.hook.lock().take();
         if let Some(mut hook) = hook {
             hook();
             self.set(Some(hook));

@@ -1,9 +1,9 @@
 //! Lets a test program clean up everything that it created, even when a signal interrupts it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use anyhow::{Context, Result, ensure};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 /// Records whether a signal has interrupted the program. It also keeps steps that mount or start something from running
 /// during the cleanup.
@@ -24,7 +24,7 @@ impl Interrupt {
     /// Marks the program as interrupted, and waits for the current step to finish. No new step can begin afterwards.
     pub fn set(&self) {
         self.set.store(true, Ordering::SeqCst);
-        drop(self.step.lock().unwrap_or_else(PoisonError::into_inner));
+        drop(self.step.lock());
     }
 
     pub fn is_set(&self) -> bool {
@@ -36,7 +36,7 @@ impl Interrupt {
     /// # Errors
     /// Fails if a signal has interrupted the program.
     pub fn step(&self) -> Result<MutexGuard<'_, ()>> {
-        let step = self.step.lock().unwrap_or_else(PoisonError::into_inner);
+        let step = self.step.lock();
         ensure!(!self.is_set(), "interrupted");
         Ok(step)
     }
@@ -57,7 +57,7 @@ pub fn are_cleaning_up() -> bool {
 /// # Errors
 /// Fails if a signal has already arrived.
 pub fn before_cleaning_up() -> Result<RwLockReadGuard<'static, ()>> {
-    let making = MAKING.read().unwrap_or_else(PoisonError::into_inner);
+    let making = MAKING.read();
     ensure!(!are_cleaning_up(), "interrupted");
     Ok(making)
 }
@@ -81,7 +81,7 @@ pub fn clean_up_at_signals(clean_up: impl FnOnce() + Send + 'static) -> Result<(
         // SAFETY: both pointers refer to local variables that outlive the call.
         unsafe { libc::sigwait(&raw const signals, &raw mut signal) };
         CAUGHT.store(true, Ordering::SeqCst);
-        drop(MAKING.write().unwrap_or_else(PoisonError::into_inner));
+        drop(MAKING.write());
         clean_up();
         std::process::exit(128 + signal);
     };

@@ -8,13 +8,14 @@
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::os::fd::AsRawFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use holdfast_config::{Timers, Watchdog as Settings};
+use parking_lot::Mutex;
 use tracing::{info, warn};
 use vip_agent_core::BootMs;
 
@@ -48,8 +49,8 @@ struct Shared {
 }
 
 impl Shared {
-    fn problem(&self) -> std::sync::MutexGuard<'_, Option<String>> {
-        self.problem.lock().unwrap_or_else(PoisonError::into_inner)
+    fn problem(&self) -> parking_lot::MutexGuard<'_, Option<String>> {
+        self.problem.lock()
     }
 }
 

@@ -8,8 +8,8 @@
 use crate::protocol::errno;
 use fuser::ReplyOpen;
 use holdfast_storage::types::Ino;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 enum Deletion {
@@ -25,7 +25,7 @@ pub(crate) struct Deletions(Mutex<HashMap<Ino, Deletion>>);
 
 impl Deletions {
     fn all(&self) -> MutexGuard<'_, HashMap<Ino, Deletion>> {
-        self.0.lock().expect("no panic under the lock")
+        self.0.lock()
     }
 
     /// If the file may be opened, calls `count`, which registers the file as open, and returns the reply. No deletion

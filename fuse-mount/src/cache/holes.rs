@@ -8,8 +8,9 @@ use bytes::{Bytes, BytesMut};
 use fuser::Errno;
 use holdfast_replicator::write::request::Failure;
 use holdfast_storage::types::Ino;
+use parking_lot::{Mutex, MutexGuard};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 #[derive(Default)]
 pub(crate) struct Punches {
@@ -33,7 +34,7 @@ pub(crate) struct PunchGuard {
 
 impl Punches {
     fn all(&self) -> MutexGuard<'_, Vec<Punch>> {
-        self.running.lock().expect("no panic under the lock")
+        self.running.lock()
     }
 
     pub(crate) fn begin(self: &Arc<Self>, ino: Ino, range: Range<u64>) -> PunchGuard {

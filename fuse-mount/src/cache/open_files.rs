@@ -6,8 +6,8 @@
 use crate::cache::access::Access;
 use crate::cache::deletions::Deletions;
 use holdfast_storage::types::Ino;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard};
 
 #[derive(Default)]
 pub(crate) struct OpenFiles {
@@ -105,11 +105,11 @@ impl Counts {
 
 impl OpenFiles {
     fn entries(&self) -> MutexGuard<'_, HashMap<Ino, Entry>> {
-        self.entries.lock().expect("no panic under the lock")
+        self.entries.lock()
     }
 
     pub(crate) fn used(&self) -> MutexGuard<'_, Option<HashSet<Ino>>> {
-        self.used.lock().expect("no panic under the lock")
+        self.used.lock()
     }
 
     fn note_use(&self, ino: Ino) {

@@ -10,9 +10,10 @@
 //! store for a name before it asks the kernel.
 
 use holdfast_storage::types::Ino;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The number of scans of the store's orphans after a removal with an unknown outcome, or after a failure to free an
 /// orphan. With the default request deadline of 10 s between them, the scans span an hour, because an uncommitted
@@ -37,7 +38,7 @@ impl Drop for CreationGuard {
 
 impl Orphans {
     fn known(&self) -> MutexGuard<'_, HashSet<Ino>> {
-        self.known.lock().expect("no panic under the lock")
+        self.known.lock()
     }
 
     pub(crate) fn begin_creation(self: &Arc<Self>) -> CreationGuard {

@@ -1,9 +1,10 @@
 //! Runs the threads that serve one mount until it ends.
 
 use fuser::{Config, Filesystem, Notifier, Session, SessionACL};
+use parking_lot::{Condvar, Mutex};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 use tracing::error;
@@ -17,22 +18,19 @@ pub(crate) struct Ended {
 
 impl Ended {
     fn set(&self) {
-        *self.flag.lock().expect("no panic under the lock") = true;
+        *self.flag.lock() = true;
         self.told.notify_all();
     }
 
     pub(crate) fn get(&self) -> bool {
-        *self.flag.lock().expect("no panic under the lock")
+        *self.flag.lock()
     }
 
     /// Waits for the flag. Returns false if it was not set within `limit`.
     pub(crate) fn wait(&self, limit: Duration) -> bool {
-        let flag = self.flag.lock().expect("no panic under the lock");
-        *self
-            .told
-            .wait_timeout_while(flag, limit, |ended| !*ended)
-            .expect("no panic under the lock")
-            .0
+        let mut flag = self.flag.lock();
+        self.told.wait_while_for(&mut flag, |ended| !*ended, limit);
+        *flag
     }
 }
 

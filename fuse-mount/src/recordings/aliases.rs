@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 use holdfast_storage::types::Ino;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// The limit on aliases, at which they take about 9 MiB. Beyond it, truncated recordings are copied.
 const ALIASES_MAX: usize = 200_000;
@@ -39,12 +39,11 @@ pub(super) struct Aliases {
 
 impl Aliases {
     fn read(&self) -> Option<RwLockReadGuard<'_, Maps>> {
-        self.is_used()
-            .then(|| self.maps.read().expect("no panic under the lock"))
+        self.is_used().then(|| self.maps.read())
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Maps> {
-        self.maps.write().expect("no panic under the lock")
+        self.maps.write()
     }
 
     pub(super) fn is_used(&self) -> bool {

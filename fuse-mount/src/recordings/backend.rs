@@ -3,7 +3,7 @@
 //!
 //! Every method that takes or returns an inode number of a file must translate it.
 
-use super::{Changed, Recordings, keep, lock, moves};
+use super::{Changed, Recordings, keep, moves};
 use crate::backend::Backend;
 use crate::read_pool::ReadPool;
 use bytes::Bytes;
@@ -68,7 +68,7 @@ impl<B: Backend> Keeping<B> {
                 to_name,
                 how,
                 ..
-            } if lock(&self.recordings.rules).report_renames => [
+            } if self.recordings.rules.lock().report_renames => [
                 named(to, to_name),
                 named(from, from_name).filter(|_| *how == Rename::Exchange),
             ],
@@ -89,7 +89,7 @@ impl<B: Backend> Keeping<B> {
     /// kept, this returns the reason.
     fn observe(&self, op: &Op) -> Option<Reason> {
         let recordings = &self.recordings;
-        let rules = || *lock(&recordings.rules);
+        let rules = || *recordings.rules.lock();
         match op {
             Op::Seal { ino, .. } => recordings.report(Changed::File(*ino)),
             Op::Link { ino, parent, name } => {

@@ -4,7 +4,7 @@
 //! The kernel holds the inode's lock during each of these requests, so the file cannot change meanwhile. If the content
 //! cannot be kept, the request goes ahead and the loss is reported, because the PBX must be able to record.
 
-use super::{Changed, Place, ROOT, Recordings, is_recording, lock};
+use super::{Changed, Place, ROOT, Recordings, is_recording};
 use crate::protocol::reply::{self, Refuse};
 use crate::read_pool::{PendingReply, ReadPool};
 use bytes::Bytes;
@@ -136,7 +136,7 @@ impl Recordings {
 
     /// Submits a deletion or a rename, and keeps the file that loses its last name as a version.
     fn remove(&self, mut request: Request, target: Option<Target>, reason: Reason) {
-        let keep_bytes = lock(&self.rules).keep_bytes;
+        let keep_bytes = self.rules.lock().keep_bytes;
         match target {
             Some(target) if target.inode.size > keep_bytes => {
                 self.report_not_kept(&target.place.path, "it is larger than recordings.keep_mib");

@@ -24,7 +24,6 @@ use crate::options::{ClassRule, Options};
 use crate::protocol::class;
 use aliases::Aliases;
 use bytes::Bytes;
-use holdfast_recordings::active::lock;
 use holdfast_recordings::{Directory, Error, sparse, wav};
 use holdfast_replicator::write::request::{Failure, Request, Scope, Wait};
 use holdfast_storage::meta::class::Class;
@@ -33,11 +32,12 @@ use holdfast_storage::meta::recordings::Version;
 use holdfast_storage::plan::op::{Caller, Op, Refusal, Reply, Step};
 use holdfast_storage::types::Ino;
 use names::Names;
+use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::mpsc::{Sender, channel};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use tracing::{debug, warn};
 
 /// The limit on changes that wait for `take_changes`. Beyond it, the daemon scans all inodes instead.
@@ -135,15 +135,15 @@ impl Recordings {
     }
 
     pub fn set_rules(&self, rules: RecordingRules) {
-        *lock(&self.rules) = rules;
+        *self.rules.lock() = rules;
     }
 
     pub fn take_changes(&self) -> Changes {
-        std::mem::take(&mut lock(&self.changes))
+        std::mem::take(&mut self.changes.lock())
     }
 
     fn report(&self, changed: Changed) {
-        let mut changes = lock(&self.changes);
+        let mut changes = self.changes.lock();
         if changes.files.len() < CHANGES_MAX {
             changes.files.insert(changed);
         } else {
@@ -154,7 +154,7 @@ impl Recordings {
     fn report_not_kept(&self, path: &[u8], why: impl std::fmt::Display) {
         let path = holdfast_system::escape::escape(path);
         warn!(path, %why, "the previous content of a recording was not kept");
-        lock(&self.changes).not_kept = Some(format!("{path}: {why}"));
+        self.changes.lock().not_kept = Some(format!("{path}: {why}"));
     }
 
     /// Implements `Backend::abandon`.
@@ -164,7 +164,7 @@ impl Recordings {
             let size = self.backend.getattr(ino).ok()?.size;
             wav::inspect(&read, size).ok()??.patches.ok()
         };
-        let repairs = lock(&self.rules).repairs;
+        let repairs = self.rules.lock().repairs;
         let needs_repair = repairs && patches().is_some_and(|patches| !patches.is_empty());
         if needs_repair {
             self.report(Changed::Abandoned(ino));

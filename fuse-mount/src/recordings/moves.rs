@@ -1,6 +1,6 @@
 //! Records the paths of a renamed directory in the log entry of the rename. See `holdfast_recordings::moves`.
 
-use super::{Recordings, keep, lock};
+use super::{Recordings, keep};
 use crate::protocol::reply::Refuse as _;
 use crate::read_pool::{PendingReply, ReadPool};
 use bytes::Bytes;
@@ -68,7 +68,7 @@ impl Recordings {
         let (watched, also) = (Arc::clone(&pending), Arc::clone(&pending));
         read_pool.watch(deadline_ms, watched);
         let rename = move || {
-            let mut next = lock(&self.next_move);
+            let mut next = self.next_move.lock();
             let op = self.with_move(op, &mut next);
             if let Some(request) = also.take() {
                 (request.done)(op.and_then(|op| self.submit_and_wait(op, request.wait, deadline_ms)));

@@ -1,14 +1,13 @@
 //! Finds the path of an inode. An inode records only its parent directory, so that directory is searched, newest names
 //! first.
 
-use super::lock;
 use crate::backend::Backend;
 use bytes::Bytes;
 use holdfast_replicator::write::request::Failure;
 use holdfast_storage::plan::op::Refusal;
 use holdfast_storage::types::Ino;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::Mutex;
 
 /// The number of directory entries to read at a time.
 const PAGE: usize = 256;
@@ -31,7 +30,7 @@ pub(super) struct Names(Mutex<HashMap<Ino, (Ino, Bytes)>>);
 
 impl Names {
     pub(super) fn remember(&self, ino: Ino, parent: Ino, name: &[u8]) {
-        let mut known = lock(&self.0);
+        let mut known = self.0.lock();
         if known.len() >= REMEMBERED_MAX {
             known.clear();
         }
@@ -66,7 +65,7 @@ impl Names {
     }
 
     pub(super) fn remembered(&self, backend: &dyn Backend, ino: Ino) -> Option<(Ino, Bytes)> {
-        let remembered = lock(&self.0).get(&ino).cloned();
+        let remembered = self.0.lock().get(&ino).cloned();
         remembered.filter(|(parent, name)| backend.lookup(*parent, name).is_ok_and(|(found, _)| found == ino))
     }
 

@@ -4,9 +4,9 @@
 //! example to replace each file, would meet its own new entries forever.
 
 use fuser::FileHandle;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
 
 #[derive(Default)]
 pub(crate) struct Listings {
@@ -17,7 +17,7 @@ pub(crate) struct Listings {
 
 impl Listings {
     fn ends(&self) -> MutexGuard<'_, HashMap<u64, u64>> {
-        self.ends.lock().expect("no panic under the lock")
+        self.ends.lock()
     }
 
     pub(crate) fn open(&self) -> FileHandle {

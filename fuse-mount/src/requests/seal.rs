@@ -12,10 +12,11 @@ use holdfast_storage::meta::class::Close;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::{Op, Reply};
 use holdfast_storage::types::{Ino, Time};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashSet};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 use tracing::{debug, warn};
@@ -83,7 +84,7 @@ struct Queue {
 
 impl Queue {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic under the lock")
+        self.state.lock()
     }
 
     fn push(&self, job: Job) {
@@ -105,11 +106,9 @@ impl Queue {
 
     /// Waits for the next job. Returns `None` when the mount has ended.
     fn pop(&self) -> Option<Job> {
-        let state = self.state();
-        let mut state = self
-            .changed
-            .wait_while(state, |state| state.jobs.is_empty() && !state.ended)
-            .expect("no panic under the lock");
+        let mut state = self.state();
+        self.changed
+            .wait_while(&mut state, |state| state.jobs.is_empty() && !state.ended);
         let (_, job) = state.jobs.pop_first()?;
         state.inodes.remove(&job.ino);
         Some(job)

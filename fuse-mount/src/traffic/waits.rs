@@ -2,11 +2,11 @@
 //! their time waiting for those writes.
 
 use std::ops::Range;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use holdfast_storage::types::Ino;
 use holdfast_system::clock::boottime;
+use parking_lot::Mutex;
 
 const PERIOD: Duration = Duration::from_secs(5);
 /// A thread is reported if it waits for at least this share of its time. Time in the kernel is not measured, so a
@@ -58,7 +58,7 @@ impl Writer {
 }
 
 pub(super) fn count(thread: u32, ino: Ino, wait: Range<Duration>) {
-    if let Ok(mut slot) = THREADS[thread as usize % SLOTS].try_lock() {
+    if let Some(mut slot) = THREADS[thread as usize % SLOTS].try_lock() {
         slot.take_if(|writer| writer.has_ended(wait.start));
         let writer = slot.get_or_insert_with(|| Writer {
             thread,
@@ -77,7 +77,7 @@ pub fn waiting_writers() -> impl Iterator<Item = ([Ino; 2], u128)> {
     let now = boottime();
     THREADS
         .iter()
-        .filter_map(move |slot| slot.lock().ok()?.as_ref().filter(|it| !it.has_ended(now))?.waiting)
+        .filter_map(move |slot| slot.lock().as_ref().filter(|it| !it.has_ended(now))?.waiting)
 }
 
 #[cfg(test)]

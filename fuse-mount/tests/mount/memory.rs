@@ -12,11 +12,12 @@ use holdfast_storage::plan::op::{Op, Refusal, Reply};
 use holdfast_storage::plan::view::{Seen, View};
 use holdfast_storage::plan::{Planned, plan, root};
 use holdfast_storage::types::{Ino, Time};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
@@ -112,7 +113,7 @@ impl Memory {
     pub(crate) fn new() -> Self {
         let (replies, received) = channel();
         let state = Arc::new(Mutex::new(State::default()));
-        apply(&mut state.lock().unwrap(), root(wall()));
+        apply(&mut state.lock(), root(wall()));
         let watched = Arc::downgrade(&state);
         thread::spawn(move || reply(&received, || watched.upgrade()));
         Self {
@@ -123,7 +124,7 @@ impl Memory {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap()
+        self.state.lock()
     }
 
     /// Simulates an expired lease. Replies are held until `resume` or their deadline.
@@ -224,7 +225,7 @@ fn reply(received: &Receiver<Answer>, state: impl Fn() -> Option<Arc<Mutex<State
             Err(RecvTimeoutError::Timeout) => {}
         }
         let Some(state) = state() else { return };
-        let mut guard = state.lock().unwrap();
+        let mut guard = state.lock();
         let (due, held): (Vec<_>, _) = guard.held.drain(..).partition(|(deadline, _)| *deadline <= now_ms());
         guard.held = held;
         drop(guard);
@@ -356,7 +357,7 @@ impl Backend for Memory {
     fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, Failure> {
         let mut state = self.state();
         state.reads_begun += 1;
-        let state = self.speaks.wait_while(state, |state| state.mute).unwrap();
+        self.speaks.wait_while(&mut state, |state| state.mute);
         if state.rotten {
             return Err(Failure::Rotten);
         }

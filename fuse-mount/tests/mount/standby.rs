@@ -1,8 +1,9 @@
 use crate::fixture::{errno, folder, open_folder};
 use holdfast_fuse_mount::Mounted;
+use parking_lot::Mutex;
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 struct Standby {
     point: PathBuf,
@@ -24,7 +25,7 @@ fn a_standby_says_where_the_data_are_and_nothing_else() {
     let folder = folder();
     let point = folder.path().join("mnt");
     let store = folder.path().join("store");
-    let mounted = Mounted::standby(&point, &store, Arc::new(move || said.lock().unwrap().clone())).unwrap();
+    let mounted = Mounted::standby(&point, &store, Arc::new(move || said.lock().clone())).unwrap();
     let standby = Standby {
         point,
         mounted: Some(mounted),
@@ -38,7 +39,7 @@ fn a_standby_says_where_the_data_are_and_nothing_else() {
         .collect();
     assert_eq!(listed, ["NOT-ACTIVE-HERE"]);
     assert_eq!(fs::read_to_string(&file).unwrap(), "not active here; active is n2\n");
-    "not active here; the active node is not known since 12:03:07".clone_into(&mut notice.lock().unwrap());
+    "not active here; the active node is not known since 12:03:07".clone_into(&mut notice.lock());
     assert!(fs::read_to_string(&file).unwrap().ends_with("since 12:03:07\n"));
 
     let space = rustix::fs::statvfs(&standby.point).unwrap();

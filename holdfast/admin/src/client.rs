@@ -4,7 +4,6 @@ use std::error::Error as _;
 use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use holdfast_config::{Config, Node, defaults};
@@ -13,6 +12,7 @@ use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::operator_client::OperatorClient;
 use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest, OrderAnswer, OrderRequest, SwitchoverRequest};
 use holdfast_proto::route::Route;
+use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
 
@@ -172,7 +172,7 @@ static PROCEDURE: Mutex<Option<String>> = Mutex::new(None);
 /// Runs `work` on behalf of a procedure. The cluster's event history then attributes its requests to that procedure
 /// instead of the operator.
 pub(crate) fn on_behalf_of<T>(procedure: &str, work: impl FnOnce() -> T) -> T {
-    let set = |command| std::mem::replace(&mut *PROCEDURE.lock().unwrap_or_else(PoisonError::into_inner), command);
+    let set = |command| std::mem::replace(&mut *PROCEDURE.lock(), command);
     let outer = set(Some(procedure.to_owned()));
     let result = work();
     set(outer);
@@ -181,7 +181,7 @@ pub(crate) fn on_behalf_of<T>(procedure: &str, work: impl FnOnce() -> T) -> T {
 
 /// Names the running procedure, if there is one, in every request on this connection.
 pub(crate) fn identify(endpoint: Endpoint) -> Endpoint {
-    let procedure = PROCEDURE.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let procedure = PROCEDURE.lock().clone();
     let named = procedure.and_then(|command| endpoint.clone().user_agent(user_agent(&command)).ok());
     named.unwrap_or(endpoint)
 }

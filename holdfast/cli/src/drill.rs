@@ -1,7 +1,6 @@
 //! `holdfast drill`: asks for a confirmation, has the active node fail, and prints what happened.
 
 use std::process::ExitCode;
-use std::sync::PoisonError;
 
 use clap::Args;
 use holdfast_admin::procedures::{Ended, drill};
@@ -62,7 +61,7 @@ impl Drill {
         };
         let context = screen.context(drill::NAME, &self.target, flags)?;
         let results = || {
-            let drills = screen.drills.lock().unwrap_or_else(PoisonError::into_inner);
+            let drills = screen.drills.lock();
             drills.iter().map(to_json).collect::<Vec<_>>()
         };
         if !self.all {

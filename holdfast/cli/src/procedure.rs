@@ -4,7 +4,6 @@
 //! interruption (ADR 46). `holdfast_admin` runs the steps, and reaches the operator through `Screen`.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
@@ -16,6 +15,7 @@ use holdfast_config::defaults;
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::failover::DrillResult;
 use holdfast_system::escape::printable;
+use parking_lot::Mutex;
 
 use crate::local::{self, Target, block_on};
 use crate::output::{Terminal, complain, say};
@@ -232,9 +232,6 @@ impl Console for Screen {
 
     fn show_drill(&self, result: &DrillResult) {
         self.say(drill_report::to_text(result).trim_end());
-        self.drills
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(result.clone());
+        self.drills.lock().push(result.clone());
     }
 }

@@ -2,9 +2,8 @@
 //!
 //! A worker that has detached from the terminal (see `background`) sends the line to its follower, which draws it.
 
-use std::sync::{Mutex, PoisonError};
-
 use indicatif::{ProgressBar, ProgressStyle};
+use parking_lot::Mutex;
 
 use crate::background::{Message, detached};
 
@@ -16,7 +15,7 @@ pub(crate) fn show(done: u64, total: u64, text: String) {
     if let Some(follower) = detached() {
         return follower.notify(&Message::Progress { done, total, text });
     }
-    let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut shown = SHOWN.lock();
     let bar = shown.get_or_insert_with(|| ProgressBar::no_length().with_style(style(0)));
     if bar.length() != Some(total) {
         bar.set_style(style(total));
@@ -31,7 +30,7 @@ pub(crate) fn clear() {
     if let Some(follower) = detached() {
         return follower.notify(&Message::ClearProgress);
     }
-    if let Some(bar) = SHOWN.lock().unwrap_or_else(PoisonError::into_inner).take() {
+    if let Some(bar) = SHOWN.lock().take() {
         bar.finish_and_clear();
     }
 }

@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_monitoring::panics::restarting;
 use holdfast_proto::connections::connections_client::ConnectionsClient;
 use holdfast_proto::connections::connections_server::Connections;
 use holdfast_proto::connections::{ConnectionList, InheritRequest, Published, WatchRequest};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -20,7 +21,6 @@ use crate::local::LocalNode;
 use crate::peers::PeerError;
 use crate::peers::Peers;
 use crate::peers::calling_peer_id;
-use crate::sync::lock;
 
 const RETRY: Duration = Duration::from_millis(500);
 /// The retry interval for a peer of an older release, which lacks the service until it is upgraded.
@@ -73,7 +73,7 @@ impl ConnectionsService {
     }
 
     fn inherited(&self) -> MutexGuard<'_, BTreeMap<String, ConnectionList>> {
-        lock(&self.inherited)
+        self.inherited.lock()
     }
 }
 

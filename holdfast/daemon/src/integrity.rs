@@ -5,12 +5,12 @@ use holdfast_proto::control::NodeStatus;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::{Damage, DigestWatch, Trust};
 use holdfast_storage::error::{StoreError, chain};
-use std::sync::{Arc, Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::local::LocalNode;
-use crate::sync::lock;
 
 const SAVE_RETRY: Duration = Duration::from_secs(10);
 
@@ -48,11 +48,11 @@ impl Integrity {
     }
 
     pub(crate) fn damage(&self) -> MutexGuard<'_, Damage> {
-        lock(&self.damage)
+        self.damage.lock()
     }
 
     pub(crate) fn divergence(&self) -> Option<Divergence> {
-        lock(&self.digests).divergence().map(|found| Divergence {
+        self.digests.lock().divergence().map(|found| Divergence {
             divergent_node: found.divergent.map(|node| self.local.name_of(node.0)),
             since_unix_ms: found.since_unix_ms,
         })
@@ -88,7 +88,7 @@ impl Integrity {
     }
 
     fn write_trust(&self) -> Result<(), StoreError> {
-        let mut saved = lock(&self.saved);
+        let mut saved = self.saved.lock();
         let trust = self.trust();
         trust.persist(&mut saved, self.local.handle.shared(), &self.local.view())
     }

@@ -23,15 +23,14 @@ use holdfast_replicator::runtime::net::tls::Tls;
 use holdfast_replicator::runtime::register_file;
 use holdfast_storage::meta::class::Class;
 use holdfast_system::clock::unix_ms;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
-
-use crate::sync::lock;
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
 const ADOPTION_RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -286,25 +285,25 @@ impl Live {
 
     /// Returns why the configuration or the certificates on disk could not be reloaded, and since when.
     pub(crate) fn fault(&self) -> Option<(String, u64)> {
-        lock(&self.fault).clone()
+        self.fault.lock().clone()
     }
 
     /// Returns why a peer's membership could not be adopted, and since when.
     pub(crate) fn adoption_fault(&self) -> Option<(String, u64)> {
-        lock(&self.adoption_fault).clone()
+        self.adoption_fault.lock().clone()
     }
 
     pub(crate) fn note_caller(&self, node: String, key: String) {
-        lock(&self.callers).insert(node, key);
+        self.callers.lock().insert(node, key);
     }
 
     /// Returns the peers that have called since the last call of this function, each with the key that it used last.
     pub(crate) fn take_callers(&self) -> BTreeMap<String, String> {
-        std::mem::take(&mut lock(&self.callers))
+        std::mem::take(&mut self.callers.lock())
     }
 
     fn lock_stamp(&self) -> MutexGuard<'_, Stamp> {
-        lock(&self.last_stamp)
+        self.last_stamp.lock()
     }
 
     /// Checks the files for changes periodically, until the runtime ends.
@@ -451,7 +450,7 @@ impl Live {
 
 /// Stores the reason for a failure with the current time, or clears it. Returns true if the reason has changed.
 fn set_fault(known: &Mutex<Option<(String, u64)>>, why: Option<String>) -> bool {
-    let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = known.lock();
     let is_new = known.as_ref().map(|(known, _)| known) != why.as_ref();
     if is_new {
         *known = why.map(|why| (why, unix_ms()));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_health::catalog::Kind;
@@ -17,11 +17,12 @@ use holdfast_proto::local_files::{Changes, ListRequest, ReadRequest};
 use holdfast_proto::software::{Chunk, Done};
 use holdfast_system::clock::boottime_ms;
 use holdfast_system::escape;
+use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 use crate::local::LocalNode;
 use crate::peers::admit;
-use crate::sync::{blocking, lock};
+use crate::sync::blocking;
 
 const EVERY: Duration = Duration::from_secs(1);
 /// The minimum pause between two scans of a directory. It is longer on the active node, where the bind covers the local
@@ -59,7 +60,7 @@ impl LocalFilesService {
     }
 
     pub(crate) fn notice(&self) -> Option<Notice> {
-        lock(&self.notice).clone()
+        self.notice.lock().clone()
     }
 
     pub(crate) async fn watch(self) {
@@ -74,7 +75,7 @@ impl LocalFilesService {
 
     /// Scans the directories that are due, or all of them, and updates the notice.
     fn scan(&self, is_forced: bool) -> io::Result<()> {
-        let (current, mut all) = (self.local.live.current(), lock(&self.watched));
+        let (current, mut all) = (self.local.live.current(), self.watched.lock());
         let (config, is_active) = (
             current.edited.as_ref().unwrap_or(&current.config),
             self.local.is_active(),
@@ -127,7 +128,7 @@ impl LocalFilesService {
                 escape::path(full_path(first))
             )
         });
-        *lock(&self.notice) = failure
+        *self.notice.lock() = failure
             .clone()
             .or(changed)
             .map(|what| Kind::LocalFilesChanged.notice(what));
@@ -155,7 +156,7 @@ impl LocalFiles for LocalFilesService {
             let is_forced = true;
             this.scan(is_forced)?;
             let mut all = Changes::default();
-            for Changes { changes, omitted } in lock(&this.watched).values().map(|watched| &watched.directory.changes) {
+            for Changes { changes, omitted } in this.watched.lock().values().map(|watched| &watched.directory.changes) {
                 let (listed, rest) = changes.split_at(changes.len().min(LISTED_MAX - all.changes.len()));
                 all.changes.extend_from_slice(listed);
                 all.omitted += omitted + rest.len() as u64;
@@ -167,7 +168,7 @@ impl LocalFiles for LocalFilesService {
 
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<Chunk>, Status> {
         self.answer(request, |this, request| {
-            let (change, all) = (request.change.unwrap_or_default(), lock(&this.watched));
+            let (change, all) = (request.change.unwrap_or_default(), this.watched.lock());
             let watched = all.get(Path::new(&change.directory)).ok_or(ErrorKind::NotFound)?;
             let data = match request.replicated {
                 true => read_replicated(this.local.handle.store(), &full_path(&change), request.offset)?,
@@ -183,7 +184,8 @@ impl LocalFiles for LocalFilesService {
 
     async fn dismiss(&self, request: Request<Changes>) -> Result<Response<Done>, Status> {
         self.answer(request, |this, request| {
-            lock(&this.watched)
+            this.watched
+                .lock()
                 .values_mut()
                 .try_for_each(|watched| watched.directory.dismiss(&request.changes))?;
             let is_forced = true;

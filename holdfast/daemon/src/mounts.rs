@@ -11,7 +11,6 @@
 use crate::agent::AgentLink;
 use crate::local::LocalNode;
 use crate::recordings::Sessions;
-use crate::sync::lock;
 use anyhow::bail;
 use holdfast_fuse_mount::{MountError, Mounted, Options, Reach};
 use holdfast_monitoring::Monitor;
@@ -19,10 +18,10 @@ use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::write::epoch::RoleEpoch;
 use holdfast_system::clock::{boottime_ms, unix_ms};
+use parking_lot::Mutex;
+use parking_lot::MutexGuard;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::MutexGuard;
 use std::time::Duration;
 
 /// How long a node that has lost the active role waits for the agent to report that the PBX is dead.
@@ -64,7 +63,7 @@ pub(crate) struct Mounts {
 
 impl Mounts {
     pub(crate) fn state(&self) -> MutexGuard<'_, MountState> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     /// Aborts and detaches the current mount, if there is one.

@@ -1,7 +1,7 @@
 //! Completes `holdfast node replace`: it hands the new machine its key, and retires the old machine's key once the new
 //! one replicates.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_monitoring::cadence::next_turn;
@@ -11,13 +11,14 @@ use holdfast_replicator::register::{Environment as _, keys};
 use holdfast_replicator::runtime::net::key_fingerprint;
 use holdfast_replicator::runtime::net::tls::node_name;
 use holdfast_system::clock::unix_ms;
+use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 use crate::invitation::{self, Claim, Invitation, Refusal};
 use crate::local::LocalNode;
 use crate::options::directory_of;
 use crate::orders::Register;
-use crate::sync::{blocking, lock};
+use crate::sync::blocking;
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
@@ -57,7 +58,7 @@ impl Replacements {
     }
 
     fn remove_if_ended(&self, node: &str, key_in_use: Option<&str>) -> std::io::Result<()> {
-        let (directory, _one_at_a_time) = (directory_of(&self.local.config), lock(&self.files));
+        let (directory, _one_at_a_time) = (directory_of(&self.local.config), self.files.lock());
         let last_replacement = keys::last_replacement(&self.register.copy(), node).unwrap_or(0);
         let has_ended = |invitation: Invitation| {
             unix_ms() >= invitation.expires_unix_ms
@@ -71,7 +72,7 @@ impl Replacements {
     }
 
     fn redeem_now(&self, node: &str, token: &str, machine: &[u8]) -> Result<Credentials, Status> {
-        let (directory, _one_at_a_time) = (directory_of(&self.local.config), lock(&self.files));
+        let (directory, _one_at_a_time) = (directory_of(&self.local.config), self.files.lock());
         let failed = |error| Status::internal(format!("the invitation of {node} in {}: {error}", directory.display()));
         let refused = |why: Refusal| Status::failed_precondition(why.to_string());
         let mut invitation =

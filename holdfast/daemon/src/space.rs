@@ -1,6 +1,6 @@
 //! Measures the store's volume once a second, and keeps the resulting notices for status.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_config::Config;
@@ -8,16 +8,16 @@ use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::control::Notice;
 use holdfast_replicator::write::space::{Floors, Shortage};
 use holdfast_system::clock::boottime_ms;
+use parking_lot::Mutex;
 
 use crate::local::LocalNode;
-use crate::sync::lock;
 
 #[derive(Default)]
 pub(crate) struct Warnings(Mutex<Vec<Notice>>);
 
 impl Warnings {
     pub(crate) fn notices(&self) -> Vec<Notice> {
-        lock(&self.0).clone()
+        self.0.lock().clone()
     }
 }
 
@@ -42,7 +42,7 @@ pub(crate) async fn follow(local: Arc<LocalNode>, warnings: Arc<Warnings>) {
                 Shortage::None
             };
             let notices = watch.observe(boottime_ms(), space, &view.growth, shortage);
-            *lock(&warnings.0) = notices;
+            *warnings.0.lock() = notices;
         }
         next_turn(Duration::from_secs(1)).await;
     }

@@ -1,12 +1,6 @@
-//! Locks and blocking calls that keep working after a panic in another part of the daemon.
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
+//! Blocking calls that keep working after a panic in another part of the daemon.
 
 use tonic::Status;
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Runs work that may wait for a disk on a blocking thread. The runtime's threads must not wait, because they must
 /// react at once when this node loses the active role.

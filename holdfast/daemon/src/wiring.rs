@@ -4,7 +4,6 @@
 //! the background tasks.
 
 use std::sync::Arc;
-use std::sync::Mutex;
 
 use holdfast_health::status::Key;
 use holdfast_monitoring::Monitor;
@@ -37,6 +36,7 @@ use holdfast_replicator::NodeId;
 use holdfast_replicator::runtime::net::reach::Reach;
 use holdfast_storage::error::StoreError;
 use holdfast_system::clock::unix_ms;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::service::Routes;

@@ -1,8 +1,8 @@
 //! The `Monitor`: the state that event recording, alerts and the web server share, and the daemon's interface to them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use holdfast_config::monitoring::{self, Monitoring};
@@ -16,6 +16,7 @@ use holdfast_proto::events::Record;
 use holdfast_proto::events::Subscription;
 use holdfast_system::clock::{boottime_ms, unix_ms};
 use holdfast_system::escape::printable;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use crate::cadence::next_turn;
@@ -269,12 +270,12 @@ impl Monitor {
     }
 
     pub(crate) fn peers(&self) -> MutexGuard<'_, BTreeMap<String, Peer>> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peers.lock()
     }
 
     /// Reports or withdraws a fault of the web server or of an alert target. The PBX is not affected by either.
     pub(crate) fn set_fault(&self, part: &'static str, fault: Option<Notice>) {
-        let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut faults = self.faults.lock();
         let since_unix_ms = faults.remove(part).map_or_else(unix_ms, |known| known.since_unix_ms);
         if let Some(fault) = fault {
             faults.insert(part, Notice { since_unix_ms, ..fault });
@@ -283,7 +284,7 @@ impl Monitor {
 
     /// Returns the current faults of the web server and of the alert targets.
     pub fn notices(&self) -> Vec<Notice> {
-        let faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+        let faults = self.faults.lock();
         faults.values().cloned().collect()
     }
 }

@@ -1,10 +1,11 @@
 //! Remembers when each lasting condition was first seen, so that its start time is the same in every answer.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
 /// A condition that returns within this time has not ended.
 const LINGER_MS: u64 = 2_500;
+
+use parking_lot::Mutex;
 
 /// The start of a condition by the wall clock, and its age by CLOCK_BOOTTIME.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +27,7 @@ impl Onsets {
     /// Takes the keys of all conditions that hold at `now_ms`, each with the wall time to record if it is new. Returns
     /// their onsets by key.
     pub fn observe(&self, now_ms: u64, conditions: impl IntoIterator<Item = (String, u64)>) -> HashMap<String, Onset> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         let mut current = HashMap::new();
         for (key, unix_ms) in conditions {
             let seen = known.entry(key.clone()).or_insert(Seen {

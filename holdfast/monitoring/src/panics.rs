@@ -4,11 +4,11 @@
 //! answer nothing. Elsewhere it ends one request or task, and is reported as a problem.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use holdfast_system::clock::boottime_ms;
+use parking_lot::Mutex;
 
 /// A panic is survived only on threads whose names begin like this.
 const SIDE_THREADS: [&str; 2] = ["hf-control", "hf-side"];
@@ -32,7 +32,7 @@ pub fn install_hook() {
         // Only the location is kept for the problem report. The message may quote a secret, so it goes only to the
         // daemon's log.
         let location = panic.location().map(ToString::to_string).unwrap_or_default();
-        *LAST.lock().unwrap_or_else(PoisonError::into_inner) = Some((location, boottime_ms()));
+        *LAST.lock() = Some((location, boottime_ms()));
     }));
 }
 
@@ -43,7 +43,7 @@ fn abort() -> ! {
 
 /// Returns the source location and the `CLOCK_BOOTTIME` of the last panic that was survived.
 pub fn last() -> Option<(String, u64)> {
-    LAST.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    LAST.lock().clone()
 }
 
 /// Runs a part of the daemon to its end, and starts it again after each panic.

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use holdfast_proto::control::Failover;
 use holdfast_proto::events::Handover;
@@ -15,6 +14,7 @@ use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::{self, View};
 use holdfast_replicator::raft::released::{DRAINED, FAILBACK, PLANNED};
 use holdfast_system::clock::{boottime_ms, unix_ms};
+use parking_lot::{Mutex, MutexGuard};
 
 use holdfast_config::Config;
 
@@ -55,7 +55,7 @@ struct State {
 
 impl Roles {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns true if this node is active and its lease is valid. It takes no lock, so a caller of low priority cannot

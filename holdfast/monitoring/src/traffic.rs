@@ -4,11 +4,11 @@
 //! plots continue through a failover.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use holdfast_fuse_mount::traffic::{self, BOUNDS_US};
 use holdfast_proto::events::Traffic;
 use holdfast_system::clock::boottime_ms;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 
 const STEP_MS: u64 = 2000;
@@ -50,7 +50,7 @@ struct State {
 
 impl History {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Stores a node's latest counters. The first ones from a node also become its baseline.

@@ -5,7 +5,6 @@
 //! copies. `lib.rs` explains the other terms.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
@@ -13,11 +12,11 @@ use bytes::Bytes;
 use holdfast_config::recordings::{Archive as Settings, Recordings};
 use holdfast_proto::control::ArchiveCensus;
 use holdfast_proto::recordings::{ArchivedCopy, KnownArchive};
+use parking_lot::Mutex;
 
 use crate::archive::{self, Archive};
 use crate::backlog::Backlog;
 use crate::catalog::{self, Listed};
-pub use crate::sync::lock;
 use crate::watch::Watchers;
 use crate::{Error, Result, Volume, moves, store};
 
@@ -87,14 +86,14 @@ pub struct Claim<'a>(pub(crate) &'a Work, pub(crate) u64);
 impl<'a> Claim<'a> {
     /// Claims the file. Returns `None` if another task has claimed it.
     pub fn try_new(work: &'a Work, ino: u64) -> Option<Self> {
-        let is_free = lock(&work.backlog).claim(ino);
+        let is_free = work.backlog.lock().claim(ino);
         is_free.then(|| Self(work, ino))
     }
 }
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        lock(&self.0.backlog).release(self.1);
+        self.0.backlog.lock().release(self.1);
     }
 }
 
@@ -179,14 +178,17 @@ pub trait Active: Volume + Sized {
         // A copy must be in this archive if it was uploaded there, or if Holdfast has deleted its local file.
         let must_be_here = archive::holds(&archive.known, &listed.copy) || !listed.copy.left_to_user;
         if listed.copy.missing && must_be_here {
-            let mut missing = lock(&self.work().missing);
+            let mut missing = self.work().missing.lock();
             if missing.len() < MISSING_MAX {
                 missing.insert(listed.key.clone());
             }
             drop(missing);
             let files = self.recordings(&listed.path)?.into_iter().flatten();
             for file in files.filter(|file| file.seal == Some(listed.hash)) {
-                lock(&self.work().backlog).add(file.ino, file.attributes.size, self.boottime_ms());
+                self.work()
+                    .backlog
+                    .lock()
+                    .add(file.ino, file.attributes.size, self.boottime_ms());
             }
         }
         outcome

@@ -25,7 +25,7 @@ use prost::Message as _;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
-use crate::active::{Active, Claim, lock};
+use crate::active::{Active, Claim};
 use crate::archive::{self, Archive};
 use crate::catalog::{self, Listed};
 use crate::retention::{Expiry, Retention};
@@ -134,7 +134,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
             self.is_guest.set(matches!(owned, Err(Error::NotOwner(_))));
             let failure = opened.as_ref().err().or(owned.as_ref().err());
             set_failure(
-                &mut lock(&session.work().report).outage,
+                &mut session.work().report.lock().outage,
                 failure.map(|error| format!("{error:#}")),
                 session.unix_ms(),
             );
@@ -169,7 +169,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                     .read_index(session, &async || self.wait_until_serving().await)
                     .await?;
                 let failure = failures.pop().map(|(_, error)| error.to_string());
-                lock(&session.work().report).reindex_failure.clone_from(&failure);
+                session.work().report.lock().reindex_failure.clone_from(&failure);
                 Ok::<_, Error>(failure)
             };
             let pause = match read.await {
@@ -179,7 +179,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                     std::mem::replace(&mut retry_after, doubled)
                 }
                 Err(error) => {
-                    lock(&session.work().report).reindex_failure = Some(error.to_string());
+                    session.work().report.lock().reindex_failure = Some(error.to_string());
                     self.has_failed.set(true);
                     CHECK_EVERY
                 }
@@ -187,7 +187,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
             // This is set after a failure too, because uploading the restored files twice is better than never
             // uploading them.
             self.has_read_index.set(true);
-            lock(&session.work().backlog).resume();
+            session.work().backlog.lock().resume();
             sleep(pause).await;
         }
     }
@@ -203,7 +203,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
             if let Ok(archive) = self.archive().await {
                 // Opening the archive again brings the status up to date.
                 let is_owned = archive.confirm_owner(session).await.is_ok();
-                if !is_owned || lock(&session.work().report).outage.is_some() {
+                if !is_owned || session.work().report.lock().outage.is_some() {
                     self.has_failed.set(true);
                 }
                 let is_wanted = || session.work().is_renewal_wanted.swap(false, Ordering::Relaxed);
@@ -239,7 +239,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                 sleep(IDLE).await;
                 continue;
             }
-            let next = lock(&session.work().backlog).take(session.boottime_ms());
+            let next = session.work().backlog.lock().take(session.boottime_ms());
             let Some(ino) = next else {
                 sleep(IDLE).await;
                 continue;
@@ -247,7 +247,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
             // `take` has claimed the file, and this guard releases it.
             let claim = Claim(session.work(), ino);
             match self.upload(ino).await {
-                Ok(sent) => lock(&session.work().backlog).finished(ino, sent),
+                Ok(sent) => session.work().backlog.lock().finished(ino, sent),
                 // The file stays in the backlog, so it is tried again.
                 Err(Error::Changed) => sleep(IDLE).await,
                 // `watch` reports this, and the file waits for a takeover.
@@ -258,12 +258,16 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                 // Status names the file. The archive has not failed, so the other files need not wait.
                 Err(error @ (Error::TooSparse | Error::TooDeep(_))) => {
                     let why = self.describe(ino, &error);
-                    lock(&session.work().backlog).failed(ino, why, session.boottime_ms(), session.unix_ms());
+                    session
+                        .work()
+                        .backlog
+                        .lock()
+                        .failed(ino, why, session.boottime_ms(), session.unix_ms());
                 }
                 Err(error) => {
                     self.has_failed.set(true);
                     let why = self.describe(ino, &error);
-                    let is_first = lock(&session.work().backlog).failed(
+                    let is_first = session.work().backlog.lock().failed(
                         ino,
                         why.clone(),
                         session.boottime_ms(),
@@ -296,14 +300,14 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
         }
         // Until the index has been read, a restored file cannot be matched with its copy and would be sent again.
         if may_be_restored(&file) && !self.has_read_index.get() && self.needs_index()? {
-            lock(&session.work().backlog).postpone(ino);
+            session.work().backlog.lock().postpone(ino);
             return Ok(None);
         }
         let is_sent = archive
             .upload(session, &file, details, &async |bytes| self.pace(bytes).await)
             .await?;
         if is_sent {
-            lock(&session.work().report).last_upload_unix_ms = session.unix_ms();
+            session.work().report.lock().last_upload_unix_ms = session.unix_ms();
         }
         Ok(is_sent.then_some(file.attributes.size))
     }
@@ -346,7 +350,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                 misdated += u64::from(outcome == Ok(Expiry::Misdated));
                 failure = outcome.err().or(failure);
             }
-            let mut report = lock(&self.session.work().report);
+            let mut report = self.session.work().report.lock();
             (report.protected_files, report.misdated_files) = (protected, misdated);
             set_failure(&mut report.expiry_failure, failure, self.session.unix_ms());
         }
@@ -364,7 +368,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
             .archive
             .borrow()
             .clone()
-            .filter(|_| lock(&session.work().report).outage.is_none());
+            .filter(|_| session.work().report.lock().outage.is_none());
         let _shared = session.work().catalog.read().await;
         let (Some(archive), Some(_claim)) = (archive, Claim::try_new(session.work(), ino)) else {
             return Ok(Expiry::Stays);
@@ -374,7 +378,11 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
             && let Some(file) = session.file(ino)?
         {
             tracing::warn!(ino, "an archived copy is missing or corrupt; uploading it again");
-            lock(&session.work().backlog).add(ino, file.attributes.size, session.boottime_ms());
+            session
+                .work()
+                .backlog
+                .lock()
+                .add(ino, file.attributes.size, session.boottime_ms());
         }
         Ok(expiry)
     }
@@ -452,7 +460,10 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
             .await?;
 
         // A failure from before this audit did not happen again, so it is no longer reported.
-        lock(&session.work().report)
+        session
+            .work()
+            .report
+            .lock()
             .audit_failure
             .take_if(|(_, at)| *at < began_unix_ms);
         if session.get(&AUDIT_POSITION)?.is_some() {
@@ -481,7 +492,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                     archive.confirm().await?;
                     let why = format!("the copy of {} cannot be checked: {error:#}", escape(&listed.path));
                     tracing::warn!("{why}");
-                    lock(&self.session.work().report).audit_failure = Some((why, self.session.unix_ms()));
+                    self.session.work().report.lock().audit_failure = Some((why, self.session.unix_ms()));
                 }
             }
             Ok::<_, Error>(listed.key)

@@ -64,7 +64,6 @@ pub mod retention;
 mod rules;
 pub mod sparse;
 pub mod store;
-mod sync;
 mod upload;
 mod volume;
 pub mod watch;

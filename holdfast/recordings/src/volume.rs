@@ -2,10 +2,10 @@
 //! key-value records in its metadata. Paths are relative to the mount.
 
 use std::collections::BTreeSet;
-use std::sync::MutexGuard;
 
 use bytes::Bytes;
 use holdfast_proto::recordings::{Attributes, DirectoryMove};
+use parking_lot::MutexGuard;
 
 use crate::watch::Watch;
 use crate::{Hash, Result};

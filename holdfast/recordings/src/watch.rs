@@ -5,11 +5,11 @@
 //! past it. The scan and the watch together have every record, so neither a purge nor a reindex has to stop the
 //! uploads.
 
-use std::sync::{Arc, Mutex, Weak};
+use parking_lot::Mutex;
+use std::sync::{Arc, Weak};
 
 use crate::Change;
 use crate::catalog::{COPIES, Listed};
-use crate::sync::lock;
 
 type Written = Mutex<Vec<Listed>>;
 
@@ -24,17 +24,19 @@ pub struct Watch(Arc<Written>);
 impl Watchers {
     pub fn watch(&self) -> Watch {
         let watch = Watch::default();
-        lock(&self.0).push(Arc::downgrade(&watch.0));
+        self.0.lock().push(Arc::downgrade(&watch.0));
         watch
     }
 
     /// Passes the copies among `changes` to all watches. Call this after each commit, even a failed one, and before any
     /// lock on the catalog is released.
     pub fn note(&self, changes: &[Change]) {
-        lock(&self.0).retain(|watch| {
+        self.0.lock().retain(|watch| {
             let Some(written) = watch.upgrade() else { return false };
             let copies = changes.iter().filter(|(key, _)| key.starts_with(COPIES));
-            lock(&written).extend(copies.filter_map(|(key, value)| Listed::decode(key.clone(), value.clone()?).ok()));
+            written
+                .lock()
+                .extend(copies.filter_map(|(key, value)| Listed::decode(key.clone(), value.clone()?).ok()));
             true
         });
     }
@@ -43,6 +45,6 @@ impl Watchers {
 impl Watch {
     /// Returns the records that have been written since the last call.
     pub(crate) fn take(&self) -> Vec<Listed> {
-        std::mem::take(&mut lock(&self.0))
+        std::mem::take(&mut self.0.lock())
     }
 }

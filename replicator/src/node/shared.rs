@@ -18,8 +18,9 @@ use holdfast_storage::meta::Meta;
 use holdfast_storage::open::recover;
 use holdfast_storage::store::Store;
 use holdfast_storage::types::LogIndex;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 /// The state that several threads use. Each part that changes is atomic or has its own lock.
 pub struct Shared<D: Disk, M: Meta> {
@@ -101,7 +102,7 @@ impl<D: Disk, M: Meta> Shared<D, M> {
     }
 
     fn save_lineage(&self, is_final: bool) -> Result<(), StoreError> {
-        let mut files = self.lineage_files.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = self.lineage_files.lock();
         files.save(self.store.data.disk(), &self.log, &self.lineage, is_final)
     }
 

@@ -26,9 +26,10 @@ use holdfast_storage::open::recover;
 use holdfast_storage::open::{self, Opened};
 use holdfast_storage::store::identity::hex;
 use holdfast_storage::types::LogIndex;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex};
 
 /// The parts of a running replica. The driver runs each worker concurrently with the node.
 pub struct Started<D: Disk, M: Meta> {

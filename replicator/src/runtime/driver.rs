@@ -16,9 +16,10 @@ use crate::node::{Action, Actions, Command, Event, Node, PeerEvent, Stopped};
 use crate::write::sequencer::Now;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::meta::rocks::Rocks;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -137,7 +138,7 @@ impl Driver {
                     None
                 }
             };
-            let mut locked = slot.lock().expect("a panic in the node aborts the process");
+            let mut locked = slot.lock();
             let node = locked.as_mut().expect("only this thread removes the node");
             self.now = clock::now();
             self.step(node, event);

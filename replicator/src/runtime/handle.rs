@@ -111,7 +111,7 @@ impl Handle {
     /// called before this returns.
     pub fn submit(&self, request: Request) {
         if request.is_direct()
-            && let Ok(mut locked) = self.node.try_lock()
+            && let Some(mut locked) = self.node.try_lock()
             && let Some(node) = locked.as_mut()
         {
             let write = node.write_directly(clock::now(), request, self.epoch);

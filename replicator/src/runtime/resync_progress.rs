@@ -8,7 +8,7 @@ use holdfast_health::status::words;
 use holdfast_proto::control::{CopyProgress, Notice};
 use holdfast_storage::store::KeptRecord;
 use holdfast_system::clock::{boottime_ms, unix_ms};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::{Meta, key};
@@ -93,7 +93,7 @@ impl Default for Shown {
 
 impl Shown {
     fn inner(&self) -> MutexGuard<'_, Progress> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn get(&self) -> Progress {

@@ -4,8 +4,9 @@ use super::handle::Handle;
 use crate::disk::DiskFile;
 use crate::disk::resources::{self, DescriptorCache};
 use crate::types::Ino;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 const SHARDS: u64 = 16;
 const FILES_MAX: u64 = 4096;
@@ -22,9 +23,7 @@ impl<F: DiskFile> HandleCache<F> {
     }
 
     fn shard(&self, number: u64) -> MutexGuard<'_, Shard<F>> {
-        self.0[(number % SHARDS) as usize]
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.0[(number % SHARDS) as usize].lock()
     }
 
     pub(super) fn get(&self, ino: Ino) -> Option<Arc<Handle<F>>> {

@@ -18,11 +18,12 @@ use crate::types::{BLOCK, Ino};
 use crate::zeros;
 use cache::HandleCache;
 use handle::Handle;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 /// The number of directories that hold data files. The low bits of the inode number select the directory.
 const FOLDERS: u64 = 256;
@@ -133,8 +134,8 @@ impl<D: Disk> DataFiles<D> {
         }
     }
 
-    fn dirty(&self) -> std::sync::MutexGuard<'_, Dirty<D>> {
-        self.dirty.lock().expect("no panic under the lock")
+    fn dirty(&self) -> parking_lot::MutexGuard<'_, Dirty<D>> {
+        self.dirty.lock()
     }
 
     /// Returns an inode's data file, or `None` if it has none. All its data then reads as zeros.

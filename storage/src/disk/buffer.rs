@@ -2,8 +2,8 @@
 
 use super::aligned::AlignedBuf;
 use super::huge::{self, HugePage};
+use parking_lot::{Mutex, MutexGuard};
 use std::ops::{Deref, DerefMut};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The largest buffer that is reused.
 pub const POOLED_MAX: usize = huge::BYTES;
@@ -22,7 +22,7 @@ fn pool() -> MutexGuard<'static, Pool> {
         idle: Vec::new(),
         is_used: false,
     });
-    POOL.lock().unwrap_or_else(PoisonError::into_inner)
+    POOL.lock()
 }
 
 /// Frees the idle buffers if none was taken since the previous call.

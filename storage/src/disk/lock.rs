@@ -4,12 +4,13 @@
 //! land after a successor has taken the file `lock`. The owner therefore also locks the store's directory and registers
 //! that descriptor with each of its rings. The kernel keeps it open until their last request has completed.
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::retry_on_intr;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The directories that this process has locked.
 pub(super) struct Locked {
@@ -23,7 +24,7 @@ pub(super) fn locked() -> MutexGuard<'static, Locked> {
         generation: 0,
         directories: Vec::new(),
     });
-    LOCKED.lock().unwrap_or_else(PoisonError::into_inner)
+    LOCKED.lock()
 }
 
 /// Exclusive use of a store. Drop it only after all I/O has ended.

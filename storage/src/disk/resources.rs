@@ -4,9 +4,10 @@
 //! a disk failure and must never stop a node. A call that fails because of one closes the cached descriptors and is
 //! retried.
 
+use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 use std::io;
-use std::sync::{Mutex, PoisonError, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
 const RETRY_EVERY: Duration = Duration::from_millis(20);
@@ -24,7 +25,7 @@ static CACHES: Mutex<Vec<Weak<dyn DescriptorCache>>> = Mutex::new(Vec::new());
 
 /// Registers a cache, which is then cleared during each shortage.
 pub(crate) fn register(cache: Weak<dyn DescriptorCache>) {
-    let mut caches = CACHES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut caches = CACHES.lock();
     caches.retain(|cache| cache.strong_count() > 0);
     caches.push(cache);
 }
@@ -57,7 +58,7 @@ pub(super) fn retry<T, E: Into<io::Error>>(mut call: impl FnMut() -> Result<T, E
                         "the store waits for file descriptors or memory; raise LimitNOFILE= or free memory"
                     );
                 }
-                let caches = CACHES.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                let caches = CACHES.lock().clone();
                 caches.iter().filter_map(Weak::upgrade).for_each(|cache| cache.clear());
                 #[allow(
                     clippy::disallowed_methods,

@@ -10,9 +10,10 @@ mod state;
 use super::{Disk, DiskFile, OpenHow, Space};
 use crate::types::BLOCK;
 use content::Change;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use state::State;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// A seeded random number generator (splitmix64).
 struct Dice(u64);
@@ -134,7 +135,7 @@ impl SimDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.machine.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.machine.state.lock()
     }
 
     /// Locks the machine's state. Fails if the machine has stopped, or if `boot` is given and the machine has restarted
@@ -177,11 +178,7 @@ impl SimDisk {
             return Err(io::Error::from_raw_os_error(libc::EIO));
         }
         while state.hold && !state.dead && state.boot == boot {
-            state = self
-                .machine
-                .released
-                .wait(state)
-                .unwrap_or_else(PoisonError::into_inner);
+            self.machine.released.wait(&mut state);
         }
         if state.dead || state.boot != boot {
             return Err(crashed());

@@ -15,8 +15,9 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::LogError;
 use crate::types::{LogIndex, Term};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Reads the entries that the writer has made durable. Each clone caches the last batch that it read.
 pub struct LogReader<D: Disk> {
@@ -206,7 +207,7 @@ impl<D: Disk> LogReader<D> {
     /// Returns the verified records of the first batch in `batches`. The other batches may be read ahead.
     fn batch(&self, batches: &[(BatchRef, Arc<D::File>)], ahead: &mut Ahead) -> Result<Bytes, LogError> {
         let (batch, file) = &batches[0];
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent.lock();
         if let Some(kept) = recent
             .as_ref()
             .filter(|kept| kept.segment == batch.segment && kept.offset == batch.offset)

@@ -8,8 +8,9 @@ use super::older::Unread;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::LogError;
 use crate::types::NUMBER_MAX;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::VecDeque;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 pub(super) const FOLDER: &str = "log";
 pub(crate) const DESCRIPTION: &str = "log/format";
@@ -98,11 +99,11 @@ impl<F> Shared<F> {
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, Held<F>> {
-        self.held.read().unwrap_or_else(PoisonError::into_inner)
+        self.held.read()
     }
 
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, Held<F>> {
-        self.held.write().unwrap_or_else(PoisonError::into_inner)
+        self.held.write()
     }
 }
 

@@ -4,9 +4,10 @@
 use super::{Change, Meta};
 use crate::error::StoreError;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 type Map = BTreeMap<Bytes, Bytes>;
 
@@ -36,8 +37,8 @@ impl State {
         })
     }
 
-    fn copy(&self) -> std::sync::MutexGuard<'_, Option<Map>> {
-        self.copy.lock().expect("the simulation doesn't panic inside")
+    fn copy(&self) -> parking_lot::MutexGuard<'_, Option<Map>> {
+        self.copy.lock()
     }
 }
 
@@ -51,8 +52,8 @@ impl SimMeta {
         sim
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.0.lock().expect("the simulation doesn't panic inside")
+    fn state(&self) -> parking_lot::MutexGuard<'_, State> {
+        self.0.lock()
     }
 
     /// Returns an independent database with the same contents, including the unflushed ones.

@@ -18,9 +18,9 @@ pub(crate) use extents::Extents;
 pub use extents::Piece;
 use keys::Keys;
 pub use keys::Known;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 const SHARDS: usize = 64;
 
@@ -84,17 +84,13 @@ impl Settled {
 
 impl Overlay {
     fn keys(&self, key: &[u8]) -> RwLockReadGuard<'_, Keys> {
-        self.keys[key::owner(key).map_or(0, shard)]
-            .read()
-            .expect("no panic under the lock")
+        self.keys[key::owner(key).map_or(0, shard)].read()
     }
     fn keys_mut(&self, key: &[u8]) -> RwLockWriteGuard<'_, Keys> {
-        self.keys[key::owner(key).map_or(0, shard)]
-            .write()
-            .expect("no panic under the lock")
+        self.keys[key::owner(key).map_or(0, shard)].write()
     }
     fn file_mut(&self, ino: Ino) -> RwLockWriteGuard<'_, HashMap<Ino, Extents>> {
-        self.files[shard(ino)].write().expect("no panic under the lock")
+        self.files[shard(ino)].write()
     }
 
     /// Returns the memory, in bytes, that the pending changes use.
@@ -190,10 +186,10 @@ impl Overlay {
     /// are committed.
     pub fn forget_pending(&self) {
         for keys in &self.keys {
-            keys.write().expect("no panic under the lock").forget_pending();
+            keys.write().forget_pending();
         }
         for files in &self.files {
-            files.write().expect("no panic under the lock").clear();
+            files.write().clear();
         }
         self.first_sequenced.store(u64::MAX, Ordering::Release);
         self.pending_bytes.store(0, Ordering::Relaxed);
@@ -223,7 +219,7 @@ impl Overlay {
         }
         let mut changes = Vec::new();
         for shard in &self.keys {
-            let keys = shard.read().expect("no panic under the lock");
+            let keys = shard.read();
             changes.extend(keys.pending_range(prefix, from));
         }
         changes.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
@@ -243,13 +239,13 @@ impl Overlay {
 
     /// Returns the number of pending data bytes of a file.
     pub fn pending_len(&self, ino: Ino) -> u64 {
-        let files = self.files[shard(ino)].read().expect("no panic under the lock");
+        let files = self.files[shard(ino)].read();
         files.get(&ino).map_or(0, Extents::len)
     }
 
     /// Returns the pending ranges of a file between two offsets, sorted by offset and without overlaps.
     pub fn pieces(&self, ino: Ino, from: u64, to: u64) -> Vec<Piece> {
-        let files = self.files[shard(ino)].read().expect("no panic under the lock");
+        let files = self.files[shard(ino)].read();
         files.get(&ino).map(|file| file.pieces(from, to)).unwrap_or_default()
     }
 }

@@ -4,9 +4,10 @@ use crate::disk::{Disk, DiskFile, OpenHow, Space};
 use crate::overlay::Extents;
 use crate::types::LogIndex;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, HashMap};
 use std::io::{ErrorKind, Result};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Clones share their changes.
 #[derive(Clone)]
@@ -51,7 +52,7 @@ struct ChangedFile {
 
 impl SharedChanges {
     fn lock(&self) -> MutexGuard<'_, Changes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -3,10 +3,11 @@
 use crate::error::StoreError;
 use crate::meta::{Change, Meta};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The new value of each changed key, or `None` if it was deleted.
 type Changes = BTreeMap<Bytes, Option<Bytes>>;
@@ -26,10 +27,6 @@ enum SavedCopy<M> {
     Removed,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl<M: Meta> CowMeta<M> {
     pub fn new(base: M) -> Self {
         Self {
@@ -41,7 +38,7 @@ impl<M: Meta> CowMeta<M> {
 
     /// Returns the first change from `start` on, if its key begins with `prefix`.
     fn next_change(&self, prefix: &[u8], start: Bound<&[u8]>) -> Option<(Bytes, Option<Bytes>)> {
-        let changes = lock(&self.changes);
+        let changes = self.changes.lock();
         let (key, value) = changes.range::<[u8], _>((start, Bound::Unbounded)).next()?;
         key.starts_with(prefix).then(|| (key.clone(), value.clone()))
     }
@@ -54,14 +51,14 @@ impl<M: Meta> CowMeta<M> {
             }
             key < to
         })?;
-        lock(&self.changes).extend(deleted);
+        self.changes.lock().extend(deleted);
         Ok(())
     }
 }
 
 impl<M: Meta> Meta for CowMeta<M> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let changed = lock(&self.changes).get(key).cloned();
+        let changed = self.changes.lock().get(key).cloned();
         changed.map_or_else(|| self.base.get(key), Ok)
     }
 
@@ -95,8 +92,8 @@ impl<M: Meta> Meta for CowMeta<M> {
     fn write(&self, changes: Vec<Change>) -> Result<(), StoreError> {
         for change in changes {
             match change {
-                Change::Put(key, value) => drop(lock(&self.changes).insert(key, Some(value))),
-                Change::Delete(key) => drop(lock(&self.changes).insert(key, None)),
+                Change::Put(key, value) => drop(self.changes.lock().insert(key, Some(value))),
+                Change::Delete(key) => drop(self.changes.lock().insert(key, None)),
                 Change::DeleteRange(from, to) => self.delete_range(&from, &to)?,
             }
         }
@@ -117,12 +114,12 @@ impl<M: Meta> Meta for CowMeta<M> {
     }
 
     fn save_copy(&self) -> Result<(), StoreError> {
-        *lock(&self.copy) = SavedCopy::Saved(self.base.clone(), lock(&self.changes).clone());
+        *self.copy.lock() = SavedCopy::Saved(self.base.clone(), self.changes.lock().clone());
         Ok(())
     }
 
     fn open_copy(&self) -> Result<Option<Self>, StoreError> {
-        let found = match &*lock(&self.copy) {
+        let found = match &*self.copy.lock() {
             SavedCopy::OfBase => self.base.open_copy()?.map(|base| (Arc::new(base), Changes::new())),
             SavedCopy::Saved(base, changes) => Some((base.clone(), changes.clone())),
             SavedCopy::Removed => None,
@@ -135,7 +132,7 @@ impl<M: Meta> Meta for CowMeta<M> {
     }
 
     fn remove_copy(&self) -> Result<(), StoreError> {
-        *lock(&self.copy) = SavedCopy::Removed;
+        *self.copy.lock() = SavedCopy::Removed;
         Ok(())
     }
 }

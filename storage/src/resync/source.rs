@@ -14,9 +14,10 @@ use crate::meta::key;
 use crate::store::Store;
 use crate::types::{BLOCK, Ino};
 use bytes::{Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Reads of at least this length bypass the page cache, because this node does not need the data again.
 const LARGE: u64 = 64 << 10;
@@ -243,7 +244,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
     }
 
     fn unreadable(&self) -> MutexGuard<'_, BTreeMap<(Ino, u64), (Sum, u8)>> {
-        self.unreadable.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unreadable.lock()
     }
 }
 

@@ -15,8 +15,9 @@ use crate::disk::Disk;
 use crate::meta::Meta;
 use crate::store::Store;
 use crate::types::{Ino, LogIndex};
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 /// A snapshot on the real disk and RocksDB, as the daemon uses it.
 pub type RealSnapshot = Snapshot<crate::disk::real::RealDisk, crate::meta::rocks::Rocks>;

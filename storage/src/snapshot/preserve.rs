@@ -12,12 +12,13 @@ use crate::meta::record::Inode;
 use crate::meta::{Meta, key};
 use crate::store::Store;
 use crate::types::{BLOCK, Ino};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// The free space is measured each time this much has been copied.
 const CHECK_SPACE_EVERY: u64 = 1 << 20;
@@ -105,7 +106,7 @@ struct ChangedFile {
 
 impl<D: Disk, M: Meta> Snapshot<D, M> {
     fn preserve(&self, ino: Ino, loss: &Loss) -> Result<(), StoreError> {
-        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut progress = self.progress.lock();
         let Progress {
             files,
             bytes_since_space_check,

@@ -16,8 +16,8 @@ use crate::store::Store;
 use crate::store::entry_hashes::EntryHashes;
 use crate::types::{LogIndex, Term};
 use bytes::{Buf, BufMut, Bytes};
+use parking_lot::MutexGuard;
 use std::cmp::Ordering;
-use std::sync::{MutexGuard, PoisonError};
 
 const SPANS: &[u8] = b"z ancestry";
 /// The key of the applied index at which `SPANS` was last known to be current. Older releases apply entries without
@@ -311,7 +311,7 @@ impl Ancestry {
 
 impl<D: Disk, M: Meta> Store<D, M> {
     pub(crate) fn lock_ancestry(&self) -> MutexGuard<'_, Ancestry> {
-        self.ancestry.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ancestry.lock()
     }
 
     pub(crate) fn load_ancestry(&self) -> Result<(), StoreError> {

@@ -14,7 +14,6 @@ use crate::store::Store;
 use crate::types::{LogIndex, NUMBER_MAX};
 use std::cell::Cell;
 use std::io::ErrorKind;
-use std::sync::PoisonError;
 
 const SLOTS: [&str; 2] = ["checkpoint.a", "checkpoint.b"];
 const MAGIC: &[u8; 8] = b"hf-chkpt";
@@ -182,7 +181,7 @@ pub fn run<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError
 
 /// Does the work of `run`, for one thread at a time.
 fn run_exclusively<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError> {
-    let _guard = store.checkpointing.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = store.checkpointing.lock();
     // Read the index before the syncs. They are certain to cover only what was applied before they began.
     let index = store.applied();
     let has_advanced = index != store.checkpointed();

@@ -11,9 +11,10 @@ use crate::log::effects;
 use crate::meta::{Change, Meta};
 use crate::types::LogIndex;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The hashes are stored in pages of `PAGE_ENTRIES`. A page's key is this prefix followed by the page number.
 pub const PREFIX: &[u8] = b"z ancestry-hashes ";
@@ -91,7 +92,7 @@ impl Pages {
 
 impl EntryHashes {
     fn pages(&self) -> MutexGuard<'_, Pages> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn get(&self, index: LogIndex) -> ChainHash {

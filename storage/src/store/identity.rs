@@ -4,8 +4,8 @@
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
 use crate::types::LogIndex;
+use parking_lot::Mutex;
 use std::io::ErrorKind;
-use std::sync::{Mutex, PoisonError};
 
 const FILE: &str = "identity";
 const NEW: &str = "identity.new";
@@ -185,7 +185,7 @@ impl Identity {
     fn change_format<D: Disk>(disk: &D, change: impl FnOnce(&mut Format)) -> Result<(), StoreError> {
         // The log's thread may upgrade the format while another thread drops the kept state.
         static CHANGING: Mutex<()> = Mutex::new(());
-        let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = CHANGING.lock();
         let (Some(found), Some(identity)) = (Self::format(disk)?, Self::read(disk)?) else {
             return Ok(());
         };

@@ -31,9 +31,10 @@ use crate::store::kept::KeptState;
 use crate::store::unverified::Unverified;
 use crate::types::{BLOCK, Ino, LogIndex};
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Why a read failed.
@@ -174,12 +175,12 @@ impl<D: Disk, M: Meta> Store<D, M> {
     }
     /// Returns the corrupt blocks that were found since the last call, for example by a read, the applier or a resync.
     pub fn take_rotten(&self) -> Vec<(Ino, u64)> {
-        let mut corrupt_blocks = self.corrupt_blocks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut corrupt_blocks = self.corrupt_blocks.lock();
         std::mem::take(&mut *corrupt_blocks).into_iter().collect()
     }
     /// Records a corrupt block, so that it is repaired.
     pub(crate) fn record_corrupt(&self, ino: Ino, block: u64) {
-        let mut corrupt_blocks = self.corrupt_blocks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut corrupt_blocks = self.corrupt_blocks.lock();
         // A block that does not fit into the set is reported again by a later read or scrub.
         if corrupt_blocks.len() < CORRUPT_BLOCKS_MAX {
             corrupt_blocks.insert((ino, block));
@@ -500,11 +501,9 @@ impl<D: Disk, M: Meta> Store<D, M> {
     /// Waits until the applied index has moved past `applied`, but for at most `look_every`.
     pub(crate) fn wait_for_batch_after(&self, applied: LogIndex) {
         self.is_batch_awaited.store(true, Ordering::Relaxed);
-        let guard = self.batch_lock.lock().expect("no panic under the lock");
-        let _ = self
-            .batch_written
-            .wait_timeout_while(guard, self.look_every, |()| self.applied() == applied)
-            .expect("no panic under the lock");
+        let mut guard = self.batch_lock.lock();
+        self.batch_written
+            .wait_while_for(&mut guard, |()| self.applied() == applied, self.look_every);
     }
 
     /// Returns the first offset at or after `offset` that is not in a hole, or `None` if no data follows (`SEEK_DATA`).

@@ -9,9 +9,9 @@ use crate::disk::Disk;
 use crate::disk::state_file::{self, Contents};
 use crate::error::StoreError;
 use crate::types::Ino;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const FILE: &str = "unverified";
 /// The most blocks in the list. Further blocks are not listed, but `holdfast check --repair` still finds them.
@@ -30,7 +30,7 @@ struct List {
 
 impl Unverified {
     fn list(&self) -> MutexGuard<'_, List> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn load<D: Disk>(&self, disk: &D) -> Result<(), StoreError> {

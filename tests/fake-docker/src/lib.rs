@@ -9,8 +9,9 @@ mod api;
 mod server;
 mod state;
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::watch;
@@ -52,7 +53,7 @@ impl Docker {
 
     /// Gives access without any delay or fault, as the kernel has it.
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("a test has failed")
+        self.state.lock()
     }
 
     pub async fn sleep(&self, ms: u64) {

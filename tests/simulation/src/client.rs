@@ -17,9 +17,10 @@ use holdfast_storage::log::effects::Entry;
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::plan::op::{Op, Refusal, Reply};
 use holdfast_storage::types::{BLOCK, Ino, LogIndex};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 pub type Outcomes = Arc<Mutex<Vec<(u64, Result<Option<Reply>, Failure>)>>>;
 
@@ -272,7 +273,7 @@ impl World {
         let late_us = self.machines[node as usize - 1].clock.true_us(late_ms);
         self.schedule(late_us, Whom::World, What::Late(op));
         let outcomes = self.clients.outcomes.clone();
-        move |outcome| outcomes.lock().expect("one thread").push((op, outcome))
+        move |outcome| outcomes.lock().push((op, outcome))
     }
 
     fn deadline_ms(&self, node: u64) -> u64 {
@@ -402,13 +403,13 @@ impl World {
             };
             Some((running.change.clone()?, answer))
         };
-        let outcomes = self.clients.outcomes.lock().expect("one thread");
+        let outcomes = self.clients.outcomes.lock();
         outcomes.iter().filter_map(answered).collect()
     }
 
     /// Processes the answers that the clients have received since the last call.
     pub(super) fn hear_outcomes(&mut self) {
-        let outcomes = std::mem::take(&mut *self.clients.outcomes.lock().expect("one thread"));
+        let outcomes = std::mem::take(&mut *self.clients.outcomes.lock());
         for (op, outcome) in outcomes {
             let Some(running) = self.clients.running.remove(&op) else {
                 continue;

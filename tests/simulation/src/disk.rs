@@ -10,8 +10,9 @@ use super::harm::Harm;
 use super::random::Random;
 use holdfast_storage::disk::sim::{SimDisk, SimFile};
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow, Space};
+use parking_lot::{Mutex, MutexGuard};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The part of the store that a call accesses, derived from the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +91,7 @@ fn eio() -> io::Error {
 
 impl FaultyDisk {
     fn wires(&self) -> MutexGuard<'_, Wires> {
-        self.wires.lock().unwrap_or_else(PoisonError::into_inner)
+        self.wires.lock()
     }
 
     /// Lets `calls` more calls succeed. The process dies in the call after them.

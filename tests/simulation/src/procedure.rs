@@ -15,9 +15,10 @@ use holdfast_storage::integrity::repair::{self, Mended, State};
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::meta::digest;
 use holdfast_storage::types::LogIndex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 /// How long fetching a block usually takes.
@@ -38,7 +39,7 @@ impl<T> Slot<T> {
     }
 
     pub fn take(&self) -> Option<T> {
-        self.0.lock().expect("one thread").pop_front()
+        self.0.lock().pop_front()
     }
 
     pub fn is_closed(&self) -> bool {
@@ -49,7 +50,7 @@ impl<T> Slot<T> {
 impl<T: Send> Recipient<T> for Sender<T> {
     fn send(&mut self, value: T) {
         if let Some(queue) = self.0.upgrade() {
-            queue.lock().expect("one thread").push_back(value);
+            queue.lock().push_back(value);
         }
     }
 
@@ -87,7 +88,7 @@ type Job = Box<dyn FnOnce(&mut World) + Send>;
 
 impl Port {
     fn state(&self) -> MutexGuard<'_, PortState> {
-        self.state.lock().expect("one thread")
+        self.state.lock()
     }
 
     fn poll_again_in<T>(&self, ms: u64) -> Poll<T> {

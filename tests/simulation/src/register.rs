@@ -2,7 +2,7 @@
 //! outside the log. This module simulates each node's copy in memory and on disk, and the daemon's tasks that maintain
 //! it.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use holdfast_health::status::orders;
 use holdfast_proto::control::{AgentReport, LeaseFacts, Order, Orders};
@@ -12,6 +12,7 @@ use holdfast_replicator::integrity::{Environment as _, IntegrityError};
 use holdfast_replicator::node::lineage::Lineage;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::register::{self, Environment, WriteError, configuration};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::procedure::{Port, Slot};
 use super::world::World;
@@ -34,7 +35,7 @@ pub struct Handle(Arc<Mutex<State>>);
 
 impl Handle {
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("one thread")
+        self.0.lock()
     }
 
     /// Reloads the register from the disk for a new process. The tasks of the old process keep the old state.

@@ -1,7 +1,8 @@
 //! The file in which a node keeps its peers' store ids. Saving it takes no time.
 
 use holdfast_replicator::node::store_ids::{Saver, StoreIds};
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 #[derive(Clone, Default)]
 pub struct StoreIdFile {
@@ -11,19 +12,19 @@ pub struct StoreIdFile {
 
 impl StoreIdFile {
     pub fn fork(&self) -> Self {
-        let text = Arc::new(Mutex::new(self.text.lock().expect("one thread").clone()));
+        let text = Arc::new(Mutex::new(self.text.lock().clone()));
         Self { text, ..*self }
     }
 
     pub fn load(&self) -> StoreIds {
-        let text = self.text.lock().expect("one thread").clone();
+        let text = self.text.lock().clone();
         StoreIds::restore(&text, Box::new(self.clone())).expect("a node has written it")
     }
 }
 
 impl Saver for StoreIdFile {
     fn save(&mut self, revision: u64, text: &str) {
-        text.clone_into(&mut self.text.lock().expect("one thread"));
+        text.clone_into(&mut self.text.lock());
         self.revision = revision;
     }
 

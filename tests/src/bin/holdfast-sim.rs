@@ -7,9 +7,9 @@ use holdfast_simulation::{
     Figures, Options, Outcome, SCENARIOS, run, run_actions, run_history, run_scenario, shrink_with,
 };
 use holdfast_tests::clock::now;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -148,7 +148,7 @@ fn many(cli: &Cli) -> ExitCode {
                         seed,
                         ..Options::default()
                     });
-                    let mut figures = figures.lock().expect("no panic under the lock");
+                    let mut figures = figures.lock();
                     figures.add(&outcome.figures);
                     if !cli.mutant_friendly {
                         show_progress(figures.runs, cli.seeds, watch.elapsed());
@@ -156,7 +156,7 @@ fn many(cli: &Cli) -> ExitCode {
                     drop(figures);
                     if outcome.broken.is_some() {
                         stop.store(true, Ordering::Relaxed);
-                        let mut failed = failed.lock().expect("no panic under the lock");
+                        let mut failed = failed.lock();
                         // If several seeds fail at the same time, keep the lowest, so that the result is reproducible.
                         if failed.as_ref().is_none_or(|other| seed < other.seed) {
                             *failed = Some(outcome);
@@ -166,10 +166,7 @@ fn many(cli: &Cli) -> ExitCode {
             });
         }
     });
-    let (figures, failed) = (
-        figures.into_inner().expect("no panic"),
-        failed.into_inner().expect("no panic"),
-    );
+    let (figures, failed) = (figures.into_inner(), failed.into_inner());
     let seconds = watch.elapsed().as_secs_f64().max(0.001);
     if let Some(outcome) = failed {
         let seed = outcome.seed;

@@ -4,13 +4,14 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use parking_lot::Mutex;
 
 use super::postgresql::{PORT, programs};
 use crate::clock::{now, pause};
@@ -64,18 +65,18 @@ impl Client {
     }
 
     pub fn acks(&self) -> Vec<Ack> {
-        self.acks.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.acks.lock().clone()
     }
 
     pub fn last(&self) -> Option<Ack> {
-        self.acks.lock().unwrap_or_else(PoisonError::into_inner).last().copied()
+        self.acks.lock().last().copied()
     }
 
     /// Stops the client and returns all acknowledgements, in order.
     pub fn stop(self) -> Vec<Ack> {
         self.stop.store(true, Ordering::Relaxed);
         drop(self.thread.join());
-        std::mem::take(&mut *self.acks.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.acks.lock())
     }
 }
 
@@ -97,10 +98,7 @@ fn work(endpoint: &Endpoint, before: u64, acks: &Mutex<Vec<Ack>>, stop: &AtomicB
         number += 1;
         let began = now();
         match Session::commit(open, number) {
-            Ok(()) => acks
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(Ack { number, at: now() }),
+            Ok(()) => acks.lock().push(Ack { number, at: now() }),
             Err(_unknown_outcome) => session = None,
         }
         pause(COMMIT_EVERY.saturating_sub(began.elapsed()));

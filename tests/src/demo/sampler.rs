@@ -12,12 +12,13 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::{Deadline, now, pause};
@@ -147,7 +148,7 @@ impl Sampler {
                 violations.push(format!("a write on {} landed under its mount point", one.name));
             }
             for (found, track) in found.iter_mut().zip([&one.address, &one.writes, &one.answers]) {
-                let track = lock(track);
+                let track = track.lock();
                 looks += track.looks;
                 *found += track.found;
             }
@@ -159,11 +160,11 @@ impl Sampler {
                         one.name, other.name
                     )
                 };
-                let addresses = overlap(&lock(&one.address), &lock(&other.address));
+                let addresses = overlap(&one.address.lock(), &other.address.lock());
                 violations.extend(addresses.map(|seen| both("held the VIP", seen)));
-                let writes = overlap(&lock(&one.writes), &lock(&other.writes));
+                let writes = overlap(&one.writes.lock(), &other.writes.lock());
                 violations.extend(writes.map(|seen| both("accepted writes", seen)));
-                let answers = overlap(&lock(&one.answers), &lock(&other.answers));
+                let answers = overlap(&one.answers.lock(), &other.answers.lock());
                 violations.extend(answers.map(|seen| both("answered readers", seen)));
             }
         }
@@ -230,10 +231,6 @@ impl Drop for Watcher {
     }
 }
 
-fn lock(track: &Mutex<Track>) -> std::sync::MutexGuard<'_, Track> {
-    track.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn watch_address(watched: &Watched, stop: &AtomicBool, netns: &Netns, vip: Ipv4Addr) {
     let mut entered = None;
     while !stop.load(Ordering::Relaxed) {
@@ -247,7 +244,7 @@ fn watch_address(watched: &Watched, stop: &AtomicBool, netns: &Netns, vip: Ipv4A
         // The address is checked twice. If the address and its gate were both removed after the first check, the VIP
         // would otherwise count as held and not silenced.
         let held = there.is_some() && there == entered && has_address(vip) && !is_silenced(vip) && has_address(vip);
-        lock(&watched.address).note(began, held);
+        watched.address.lock().note(began, held);
         pause(next.left());
     }
 }
@@ -298,7 +295,7 @@ fn watch_writes(watched: &Watched, stop: &AtomicBool, file: &PathBuf) {
             }
             Err(_refused) => false,
         };
-        lock(&watched.writes).note(began, accepted);
+        watched.writes.lock().note(began, accepted);
         pause(next.left());
     }
 }
@@ -309,7 +306,7 @@ fn watch_answers(watched: &Watched, stop: &AtomicBool, root: &Path) {
         let (began, mut class) = (now(), [0; 64]);
         // The kernel does not cache this extended attribute, and only the active node's mount has it.
         let answered = rustix::fs::getxattr(root, "holdfast.class", &mut class).is_ok();
-        lock(&watched.answers).note(began, answered);
+        watched.answers.lock().note(began, answered);
         pause(next.left());
     }
 }

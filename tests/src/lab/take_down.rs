@@ -3,10 +3,10 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use parking_lot::Mutex;
 use rustix::process::Signal;
 
 use super::cgroups::Cgroups;
@@ -29,7 +29,7 @@ pub fn take_down(dir: &Path, keep: bool) -> Result<()> {
     // The signal handler may call this while the lab's owner is already in it. Two concurrent calls would each remove
     // things that the other needs.
     static ONE: Mutex<()> = Mutex::new(());
-    let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _one = ONE.lock();
     let dir = match dir.canonicalize() {
         Ok(dir) => dir,
         // The directory was removed manually. The lab's namespaces and processes may still exist.

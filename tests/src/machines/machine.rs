@@ -4,10 +4,10 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 use rustix::process::Signal;
 
 use crate::clock::wait_for;
@@ -142,7 +142,7 @@ impl Machine {
     }
 
     fn replace_container(&self, new: Option<Child>) -> Option<Child> {
-        std::mem::replace(&mut self.container.lock().unwrap_or_else(PoisonError::into_inner), new)
+        std::mem::replace(&mut self.container.lock(), new)
     }
 
     /// Returns the directory with the machine's `store`, its `root` and that overlay's `upper` layer.

@@ -5,9 +5,11 @@ use std::collections::HashMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::rtp::{PACKET_TIME, Packet};
 use crate::clock::{now, pause};
@@ -43,11 +45,11 @@ impl Stream {
     }
 
     pub(super) fn remote(&self) -> SocketAddr {
-        *self.remote.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.remote.lock()
     }
 
     pub(super) fn redirect(&self, remote: SocketAddr) {
-        *self.remote.lock().unwrap_or_else(PoisonError::into_inner) = remote;
+        *self.remote.lock() = remote;
     }
 
     pub(super) fn allow_new_headers(self: Arc<Self>) -> Arc<Self> {
@@ -70,7 +72,7 @@ impl Stream {
     }
 
     fn arrivals(&self) -> MutexGuard<'_, Vec<(Instant, Packet)>> {
-        self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.arrivals.lock()
     }
 
     fn exchange(&self, number: u32, sent: &mut Sent) {

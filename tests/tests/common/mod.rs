@@ -9,14 +9,15 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use holdfast_tests::clock::{now, pause, wait_for, wait_for_status};
 use holdfast_tests::lab::{CheckVerdict, Lab, LabOptions, Node};
+use parking_lot::Mutex;
 use rustix::process::Signal;
 
 use apart::apart;
@@ -262,7 +263,7 @@ impl Reader {
                 let asked = now();
                 if let Ok(content) = fs::read(&path) {
                     let answered = now();
-                    into.lock().unwrap().push(Answer {
+                    into.lock().push(Answer {
                         asked,
                         answered,
                         content,
@@ -277,7 +278,7 @@ impl Reader {
     /// Stops reading and returns the successful reads. Does not wait for a read that hangs.
     pub(crate) fn finish(self) -> Vec<Answer> {
         self.stop.store(true, Ordering::SeqCst);
-        self.answers.lock().unwrap().clone()
+        self.answers.lock().clone()
     }
 }
 

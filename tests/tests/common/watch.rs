@@ -3,12 +3,13 @@
 
 use std::io::{Write, stderr};
 use std::path::PathBuf;
-use std::sync::{Mutex, Once};
+use std::sync::Once;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use holdfast_tests::clock::{now, pause};
 use holdfast_tests::lab::{Lab, take_down::take_down};
+use parking_lot::Mutex;
 
 /// The default time limit of a lab. It is several times the duration of the longest test on a busy machine.
 pub(crate) const TEST_LIMIT: Duration = Duration::from_secs(600);
@@ -19,13 +20,13 @@ static LABS: Mutex<Vec<(PathBuf, Instant)>> = Mutex::new(Vec::new());
 pub(crate) fn watch(lab: &Lab, limit: Duration) {
     static WATCHER: Once = Once::new();
     WATCHER.call_once(|| drop(thread::spawn(watch_labs)));
-    LABS.lock().unwrap().push((lab.dir().to_owned(), now() + limit));
+    LABS.lock().push((lab.dir().to_owned(), now() + limit));
 }
 
 fn watch_labs() {
     loop {
         pause(Duration::from_secs(5));
-        let mut labs = LABS.lock().unwrap();
+        let mut labs = LABS.lock();
         labs.retain(|(dir, _)| Lab::open(dir).is_ok());
         if labs.iter().any(|(_, until)| *until < now()) {
             give_up(&labs);

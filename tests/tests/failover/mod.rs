@@ -8,9 +8,9 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::common::apart::apart;
@@ -24,6 +24,7 @@ use crate::common::{holds_vip, log, start, stop, wait_logged, write_synced};
 use holdfast_tests::clock::{now, pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use holdfast_tests::process::ProcessId;
+use parking_lot::Mutex;
 use rustix::process::Signal;
 
 /// A PBX command that fails to start if the file `broken` exists in the node's directory.
@@ -142,7 +143,7 @@ fn number(path: PathBuf, from: u64, stop: Arc<AtomicBool>) -> Arc<Mutex<Vec<(u64
             if stop.load(Ordering::SeqCst) || fs::write(&path, version.to_string()).is_err() {
                 break;
             }
-            into.lock().unwrap().push((version, now()));
+            into.lock().push((version, now()));
             pause(Duration::from_millis(10));
         }
     });
@@ -306,7 +307,7 @@ fn a_cut_active_node_falls_silent_and_gives_the_address_up() {
     );
     stop.store(true, Ordering::SeqCst);
     sampler.finish();
-    assert_no_stale_read(&reader.finish(), &written.lock().unwrap());
+    assert_no_stale_read(&reader.finish(), &written.lock());
     assert_same(&lab);
 }
 
@@ -646,7 +647,7 @@ fn a_paused_active_node_wakes_up_without_the_role() {
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     stop.store(true, Ordering::SeqCst);
     sampler.finish();
-    assert_no_stale_read(&reader.finish(), &written.lock().unwrap());
+    assert_no_stale_read(&reader.finish(), &written.lock());
     assert_same(&lab);
 }
 

@@ -3,11 +3,12 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
 
 use holdfast_tests::clock::pause;
 use holdfast_tests::lab::{Lab, LabOptions};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::{TOKEN, add_settings, get, holdfast, metric, wait_event, wait_until, write_secret};
@@ -37,7 +38,7 @@ impl Receiver {
             let mut hanging = Vec::new();
             for mut stream in listener.incoming().flatten() {
                 let Some(delivery) = read(&stream) else { continue };
-                let mut all = shared.lock().unwrap();
+                let mut all = shared.lock();
                 all.push(delivery);
                 match answer(&all) {
                     Some(code) => drop(write!(stream, "HTTP/1.1 {code} X\r\ncontent-length: 0\r\n\r\n")),
@@ -61,7 +62,7 @@ impl Receiver {
 
     /// Returns the kinds of all alerts, except for `disk-slow`, which a busy test machine can cause.
     fn incidents(&self) -> Vec<Value> {
-        let all = self.0.lock().unwrap();
+        let all = self.0.lock();
         let events = all.iter().map(|delivery| &delivery.event);
         events
             .filter(|event| event["problem"]["id"] != "disk-slow")
@@ -70,7 +71,7 @@ impl Receiver {
     }
 
     fn of_kind(&self, kind: &str) -> Vec<Delivery> {
-        let mut all = self.0.lock().unwrap().clone();
+        let mut all = self.0.lock().clone();
         all.retain(|delivery| delivery.event["kind"] == kind);
         all
     }

@@ -2,19 +2,19 @@
 //! for the faster of the two standbys.
 
 use std::fs::File;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::common::delays::assert_nobody_waits;
 use crate::common::disks::Disks;
 use crate::common::{Held, PATIENCE, SLACK, assert_same, lab, ready, seconds, write, write_synced};
 use holdfast_tests::lab::LabOptions;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Makes these tests run one at a time. The helper `common::apart` gives a thread its own descriptor table, and closes
 /// the inherited descriptors there. Closing another test's file blocks while that test's mount is stalled.
 fn turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+    TURN.lock()
 }
 
 #[test]

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::Lab;
+use parking_lot::Mutex;
 
 use crate::common::apart::apart;
 use crate::common::classes::directory_of;
@@ -43,7 +44,7 @@ impl Writer {
         for piece in self.file_content(name).chunks(self.append_bytes) {
             file.write_all(piece)?;
             file.sync_all()?;
-            *self.acknowledged.lock().unwrap().entry(name.to_owned()).or_default() += piece.len();
+            *self.acknowledged.lock().entry(name.to_owned()).or_default() += piece.len();
             self.appends.fetch_add(1, Ordering::SeqCst);
             pause(self.interval);
         }
@@ -107,7 +108,7 @@ impl Workload {
         }
         for (writer, ended) in self.0 {
             ended.within(PATIENCE).expect("the writer stops");
-            let (mount, files) = (ready(lab).mnt(), writer.acknowledged.lock().unwrap());
+            let (mount, files) = (ready(lab).mnt(), writer.acknowledged.lock());
             for (name, len) in files.iter() {
                 let found = content(&mount.join(name));
                 assert!(found.len() >= *len, "{name} has {} of {len} bytes", found.len());

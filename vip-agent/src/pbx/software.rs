@@ -11,7 +11,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use blake3::{Hash, Hasher};
@@ -20,6 +20,7 @@ use holdfast_health::catalog::{Fault, Finding, Findings};
 use holdfast_health::status::sameness::{ComparedPath, OpenFiles};
 use holdfast_proto::control::{DataVersion, Listener, RecordedImage, Software, TcpPorts};
 use holdfast_system::{links, readers};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
@@ -218,7 +219,7 @@ async fn keep_drop_ins(drop_ins: Arc<Mutex<DropIns>>, binds: Arc<Binds>, report:
         let drop_ins = drop_ins.clone();
         let binds = binds.clone();
         let keep = move || {
-            let mut drop_ins = drop_ins.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut drop_ins = drop_ins.lock();
             let guards_certbot = certbot::is_replicated(&binds);
             drop_ins.keep(binds.mount(), &binds.conditions(), guards_certbot).err()
         };

@@ -2,10 +2,10 @@
 
 use std::future::Future;
 use std::net::IpAddr;
-use std::sync::{PoisonError, RwLock};
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::process::Command;
 
@@ -23,8 +23,7 @@ where
     F: FnOnce() -> T + Send + 'static,
     T: Future<Output = ()>,
 {
-    // Poisoned by a test that failed, which says nothing about this one.
-    let _neighbour = NEIGHBOURS.read().unwrap_or_else(PoisonError::into_inner);
+    let _neighbour = NEIGHBOURS.read();
     run(test);
 }
 
@@ -34,7 +33,7 @@ where
     F: FnOnce() -> T + Send + 'static,
     T: Future<Output = ()>,
 {
-    let _alone = NEIGHBOURS.write().unwrap_or_else(PoisonError::into_inner);
+    let _alone = NEIGHBOURS.write();
     run(test);
 }
 

@@ -2,12 +2,13 @@
 
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, stream};
 use holdfast_proto::control::agent_server::{Agent, AgentServer};
 use holdfast_proto::control::{AgentReport, LeaseFacts, Role};
+use parking_lot::Mutex;
 use tokio::net::UnixListener;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -34,7 +35,7 @@ impl Agent for Daemon {
         let (mut reports, heard) = (request.into_inner(), self.report.clone());
         tokio::spawn(async move {
             while let Ok(Some(report)) = reports.message().await {
-                *heard.lock().expect("no panic") = Some(report);
+                *heard.lock() = Some(report);
             }
         });
         let daemon = self.clone();
@@ -70,30 +71,30 @@ impl Daemon {
 
     /// From now on these are the facts; the lease is renewed as long as `silent` isn't called.
     pub(crate) fn say(&self, role: Role, term: u64) {
-        *self.renewing.lock().expect("no panic") = true;
-        let mut facts = self.facts.lock().expect("no panic");
+        *self.renewing.lock() = true;
+        let mut facts = self.facts.lock();
         (facts.role, facts.term) = (role.into(), term);
     }
 
     pub(crate) fn set(&self, change: impl FnOnce(&mut LeaseFacts)) {
-        change(&mut self.facts.lock().expect("no panic"));
+        change(&mut self.facts.lock());
     }
 
     /// No facts any more, though the connection stays. Returns when the lease ends that was told last.
     pub(crate) fn silent(&self) -> u64 {
-        *self.renewing.lock().expect("no panic") = false;
-        self.facts.lock().expect("no panic").lease_until_ms
+        *self.renewing.lock() = false;
+        self.facts.lock().lease_until_ms
     }
 
     pub(crate) fn report(&self) -> AgentReport {
-        self.report.lock().expect("no panic").clone().unwrap_or_default()
+        self.report.lock().clone().unwrap_or_default()
     }
 
     async fn next_facts(&self) -> LeaseFacts {
         loop {
             tokio::time::sleep(Duration::from_millis(50)).await;
-            if *self.renewing.lock().expect("no panic") {
-                let mut facts = self.facts.lock().expect("no panic");
+            if *self.renewing.lock() {
+                let mut facts = self.facts.lock();
                 let holds = matches!(facts.role(), Role::Promoting | Role::Active | Role::Handover);
                 facts.lease_until_ms = if holds { boot_ms() + LEASE_MS } else { 0 };
                 return facts.clone();

@@ -1,8 +1,10 @@
 //! A bounded queue of log lines, and the thread that writes them.
 
 use std::io::{self, Write};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub(crate) struct Queue {
     capacity_bytes: usize,
@@ -42,7 +44,7 @@ impl Queue {
 
     pub(crate) fn flush_within(&self, limit: Duration) {
         let is_busy = |state: &mut State| state.is_writing || !state.is_empty();
-        drop(self.changed.wait_timeout_while(self.lock(), limit, is_busy));
+        self.changed.wait_while_for(&mut self.lock(), is_busy, limit);
     }
 
     pub(crate) fn dropped_total(&self) -> u64 {
@@ -51,8 +53,8 @@ impl Queue {
 
     fn drain(&self, mut output: impl Write) {
         loop {
-            let waited = self.changed.wait_while(self.lock(), |state| state.is_empty());
-            let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.lock();
+            self.changed.wait_while(&mut state, |state| state.is_empty());
             let (mut lines, dropped) = (std::mem::take(&mut state.lines), std::mem::take(&mut state.dropped));
             state.is_writing = true;
             drop(state);
@@ -69,7 +71,7 @@ impl Queue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -5,9 +5,10 @@ use std::io::{self, ErrorKind, Read as _, Seek as _, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{self, Pid, PidfdFlags, Signal};
@@ -28,10 +29,6 @@ const KILLED_WITHIN: Duration = Duration::from_millis(200);
 /// The programs that run, and whether `kill_all` has been called.
 static ALL: Mutex<(Vec<Weak<Mutex<Shared>>>, bool)> = Mutex::new((Vec::new(), false));
 static UNREAPED: Mutex<Vec<Child>> = Mutex::new(Vec::new());
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// A suspended machine does not use up a program's time.
 fn now() -> Duration {
@@ -64,7 +61,7 @@ impl Handle {
     }
 
     fn cancel(&self) {
-        let mut shared = lock(&self.0);
+        let mut shared = self.0.lock();
         shared.is_cancelled = true;
         // The program may have ended just now.
         let _ = match shared.child.as_ref().map(Pid::from_child) {
@@ -75,7 +72,7 @@ impl Handle {
     }
 
     fn try_wait(&self) -> io::Result<Option<ExitStatus>> {
-        let mut shared = lock(&self.0);
+        let mut shared = self.0.lock();
         let status = shared.child.as_mut().map_or(Ok(None), Child::try_wait);
         shared.child.take_if(|_| !matches!(status, Ok(None)));
         status
@@ -84,26 +81,26 @@ impl Handle {
     /// Ends a program that is no longer waited for. `exit` becomes readable when it has ended.
     fn stop(&self, exit: &OwnedFd) {
         self.cancel();
-        if lock(&self.0).is_interactive {
+        if self.0.lock().is_interactive {
             await_any(&[exit], CLEAN_UP_WITHIN);
         }
-        let Some(mut child) = lock(&self.0).child.take() else {
+        let Some(mut child) = self.0.lock().child.take() else {
             return;
         };
         let _ = child.kill();
         await_any(&[exit], KILLED_WITHIN);
-        lock(&UNREAPED).push(child);
+        UNREAPED.lock().push(child);
         reap();
     }
 }
 
 fn reap() {
-    lock(&UNREAPED).retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+    UNREAPED.lock().retain_mut(|child| matches!(child.try_wait(), Ok(None)));
 }
 
 /// Ends the programs that this process runs, and lets it start no others. Call this just before the process exits.
 pub fn kill_all() {
-    let mut all = lock(&ALL);
+    let mut all = ALL.lock();
     all.1 = true;
     all.0
         .iter()
@@ -113,7 +110,7 @@ pub fn kill_all() {
 
 /// Returns true while this process waits for a program, which has its own limit.
 pub fn is_any_running() -> bool {
-    lock(&ALL).0.iter().any(|it| it.strong_count() > 0)
+    ALL.lock().0.iter().any(|it| it.strong_count() > 0)
 }
 
 /// Waits until one of the files is readable. A signal may end the wait early.
@@ -226,7 +223,7 @@ pub(super) fn run(program: &mut Program, handle: &Handle, each_line: EachLine<'_
         began,
     };
     let is_cancelled = {
-        let (mut all, mut shared) = (lock(&ALL), lock(&handle.0));
+        let (mut all, mut shared) = (ALL.lock(), handle.0.lock());
         all.0.retain(|it| it.strong_count() > 0);
         all.0.push(Arc::downgrade(&handle.0));
         (shared.child, shared.is_interactive) = (Some(child), program.is_interactive);

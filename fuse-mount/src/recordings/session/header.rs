@@ -12,8 +12,8 @@ use holdfast_storage::plan::op::{Op, Refusal, Step};
 use holdfast_storage::types::Ino;
 use holdfast_system::clock::unix_ms;
 
+use super::Session;
 use super::records::{put, unchanged};
-use super::{Session, lock};
 
 /// The limit on the bytes of the original header that are saved. The ranges that the repair changes are always saved.
 const HEADER_MAX: u64 = 16 << 10;
@@ -78,7 +78,7 @@ impl Session {
 
     fn patch(&self, ino: Ino, inode: &Inode, patches: Vec<Patch>, repair: Option<HeaderRepair>) -> Result<Outcome> {
         let (before, hash) = self.hash(ino, inode.size, &patches)?;
-        let _editing = lock(&self.editing);
+        let _editing = self.editing.lock();
         if self.files.is_written(ino) {
             return Ok(Outcome::Skipped(IS_OPEN));
         }

@@ -16,8 +16,8 @@ pub use inventory::{Births, File, Walk, describe_copy, version_id};
 pub use upkeep::Upkeep;
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use holdfast_config::recordings::Recordings as Settings;
@@ -27,8 +27,9 @@ use holdfast_recordings::clock::Clock;
 use holdfast_replicator::Handle;
 use holdfast_storage::types::Ino;
 use holdfast_system::clock::boottime_ms;
+use parking_lot::Mutex;
 
-use super::{RecordingRules, Recordings, lock};
+use super::{RecordingRules, Recordings};
 
 /// Returns the settings that are in effect now.
 pub type ReadSettings = Arc<dyn Fn() -> Settings + Send + Sync>;

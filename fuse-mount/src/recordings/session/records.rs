@@ -14,7 +14,7 @@ use holdfast_storage::plan::op::Step;
 use holdfast_storage::types::Ino;
 use prost::Message;
 
-use super::{Session, lock};
+use super::Session;
 use crate::recordings::is_recording;
 
 /// The number of keys to read at a time.
@@ -215,7 +215,7 @@ impl Session {
     /// Seals a closed recording with its content as it is.
     pub fn seal(&self, ino: Ino, inode: &Inode) -> Result<Hash> {
         let (hash, _) = self.hash(ino, inode.size, &[])?;
-        let _editing = lock(&self.editing);
+        let _editing = self.editing.lock();
         let mut record = self.current_record(ino, inode)?;
         record.sealed_as = Bytes::copy_from_slice(&hash);
         let steps = vec![

@@ -25,10 +25,10 @@ use holdfast_storage::types::Ino;
 use holdfast_system::clock::{boottime_ms, unix_ms};
 use holdfast_system::escape::escape;
 
+use super::Session;
 use super::header::Outcome;
 use super::records::{PAGE, after, attributes, delete, put, unchanged};
 use super::renames::Renames;
-use super::{Session, lock};
 use crate::recordings::{Changed, is_recording};
 
 /// The time limit for one kind of work in one tick. Some kinds get four times as long.
@@ -114,9 +114,9 @@ impl Upkeep {
             is_new_archive |= !last_id.is_empty() && last_id != self.archive_id;
         }
         if is_new_archive {
-            lock(&self.session.work.backlog).clear();
-            lock(&self.session.work.missing).clear();
-            let mut report = lock(&self.session.work.report);
+            self.session.work.backlog.lock().clear();
+            self.session.work.missing.lock().clear();
+            let mut report = self.session.work.report.lock();
             (report.outage, report.expiry_failure, report.reindex_failure) = (None, None, None);
             (report.protected_files, report.misdated_files, report.is_scan_done) = (0, 0, false);
             (report.census, report.last_upload_unix_ms) = (None, 0);
@@ -136,8 +136,8 @@ impl Upkeep {
         let outcome = (self.expire_versions().and(self.scan())).and(self.walk_directories());
         let outcome = outcome.and(self.take_used()).and(self.review_missing());
         let outcome = outcome.and(followed).and(self.renames.apply(&self.session));
-        let age_ms = lock(&self.session.work.backlog).age_ms(boottime_ms());
-        let mut report = lock(&self.session.work.report);
+        let age_ms = self.session.work.backlog.lock().age_ms(boottime_ms());
+        let mut report = self.session.work.report.lock();
         report.backlog_age_ms = age_ms;
         report.is_scan_done = matches!(self.scan, Scan::Done { .. } | Scan::Records(_))
             && self.later.is_empty()
@@ -153,7 +153,7 @@ impl Upkeep {
             .page(VERSIONS, &[VERSIONS, &now_unix_ms.to_be_bytes()].concat(), PAGE)?
             .pop();
         let later = later.map(|(key, value)| Version::decode(&key, &value)).transpose()?;
-        lock(&session.work.report).has_misdated_version =
+        session.work.report.lock().has_misdated_version =
             later.is_some_and(|it| is_in_future(it.kept_unix_ms, now_unix_ms));
         if settings.archive.is_none() && session.kept()?.is_none_or(|kept| kept.count == 0) {
             return Ok(());
@@ -161,9 +161,9 @@ impl Upkeep {
         let delete_after = settings.archive.as_ref().and_then(|it| it.delete_after);
         let period = delete_after.map_or(settings.keep_for, |it| it.min(settings.keep_for));
         // Readers must not wait for the commit.
-        let mut clock = lock(&session.clock).clone();
+        let mut clock = session.clock.lock().clone();
         let outcome = clock.tick(session, boottime_ms(), period.as_millis() as u64);
-        *lock(&session.clock) = clock;
+        *session.clock.lock() = clock;
         Ok(outcome?)
     }
 
@@ -180,7 +180,7 @@ impl Upkeep {
         let changes = self.session.files.take_changes();
         self.has_dropped |= changes.overflowed;
         if let Some(why) = changes.not_kept {
-            lock(&self.session.work.report).not_kept = Some((why, unix_ms()));
+            self.session.work.report.lock().not_kept = Some((why, unix_ms()));
         }
         for changed in changes.files {
             if let Err(error) = self.take_change(changed)
@@ -224,7 +224,7 @@ impl Upkeep {
         let session = Arc::clone(&self.session);
         // `take_used` clears the mount's note that a file was used, before `note_use` stores that in the file's record.
         // The lock keeps the file from being deleted as unused in between.
-        let editing = lock(&session.editing);
+        let editing = session.editing.lock();
         let used = session
             .files
             .take_used(!self.archive_id.is_empty() || self.settings.archive.is_some());
@@ -287,7 +287,10 @@ impl Upkeep {
     fn review_missing(&mut self) -> Result<()> {
         let session = &*self.session;
         let keys = Vec::from_iter(
-            lock(&session.work.missing)
+            session
+                .work
+                .missing
+                .lock()
                 .range(self.missing_from.clone()..)
                 .take(PAGE)
                 .cloned(),
@@ -297,7 +300,7 @@ impl Upkeep {
             let is_needed =
                 |copy: &ArchivedCopy| !copy.left_to_user || ["", &self.archive_id].contains(&&*copy.archive);
             if !catalog::get(session, &key)?.is_some_and(|listed| listed.copy.missing && is_needed(&listed.copy)) {
-                lock(&session.work.missing).remove(&key);
+                session.work.missing.lock().remove(&key);
             }
         }
         Ok(())
@@ -389,7 +392,7 @@ impl Upkeep {
                 None => true,
             };
         if !is_archived {
-            lock(&session.work.backlog).add(ino.0, inode.size, boottime_ms());
+            session.work.backlog.lock().add(ino.0, inode.size, boottime_ms());
         }
         Ok(())
     }
@@ -413,7 +416,7 @@ impl Upkeep {
     /// Records that the file is closed and has no seal, so that the missing seal is not attributed to a later failover.
     /// Returns true if a failover interrupted the recording.
     fn note_unsealed(&self, ino: Ino, inode: &Inode) -> Result<bool> {
-        let _editing = lock(&self.session.editing);
+        let _editing = self.session.editing.lock();
         let mut record = self.session.current_record(ino, inode)?;
         if record.found.is_none() {
             record.found = Some(attributes(inode));
@@ -431,7 +434,7 @@ impl Upkeep {
                     let has_room = self.has_dropped && self.later.len() < LATER_MAX / 2;
                     if !has_room
                         && boottime_ms() < at_ms + SCAN_EVERY_MS
-                        && !lock(&self.session.work.backlog).needs_scan()
+                        && !self.session.work.backlog.lock().needs_scan()
                     {
                         break;
                     }
@@ -455,11 +458,11 @@ impl Upkeep {
         let end = next.map_or(0, u64::from_le_bytes);
         self.session.unscanned_below.fetch_min(end, Ordering::Relaxed);
         self.has_dropped = false;
-        lock(&self.session.work.backlog).begin_scan();
-        let links = lock(&self.session.links).clone();
+        self.session.work.backlog.lock().begin_scan();
+        let links = self.session.links.lock().clone();
         for (ino, (parent, name)) in links {
             if self.session.named(parent, &name)? != Some(ino) {
-                lock(&self.session.links).remove(&ino);
+                self.session.links.lock().remove(&ino);
             }
         }
         self.directories.retain(|(.., cause)| *cause != Cause::Scan);
@@ -562,7 +565,7 @@ impl Upkeep {
         }
         let mut from = Key::from(VERSIONS);
         while let Some(kept) = session.kept()? {
-            let mut report = lock(&session.work.report);
+            let mut report = session.work.report.lock();
             (report.kept_versions, report.kept_bytes) = (kept.count, kept.bytes);
             drop(report);
             if kept.count == 0 || boottime_ms() > until_ms {

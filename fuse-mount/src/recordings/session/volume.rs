@@ -1,7 +1,6 @@
 //! Implements the traits `Volume` and `Active` of the crate `holdfast-recordings` on top of the store and the mount.
 
 use std::collections::BTreeSet;
-use std::sync::MutexGuard;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,9 +16,10 @@ use holdfast_storage::meta::{Meta as _, key, recordings as stored};
 use holdfast_storage::plan::op::{Refusal, Step};
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{Ino, Time};
+use parking_lot::MutexGuard;
 
 use super::records::{attributes, unchanged};
-use super::{Session, inventory, lock, renames};
+use super::{Session, inventory, renames};
 use crate::recordings::Place;
 
 fn failed(error: impl Into<anyhow::Error>) -> Error {
@@ -64,7 +64,7 @@ impl Session {
     /// lead to that name.
     pub(super) fn note_name(&self, ino: Ino, inode: &Inode, parent: Ino, name: &[u8]) -> anyhow::Result<()> {
         if (inode.parent != parent || inode.nlink > 1) && self.files.holds_recordings(parent)? {
-            lock(&self.links).insert(ino, (parent, Bytes::copy_from_slice(name)));
+            self.links.lock().insert(ino, (parent, Bytes::copy_from_slice(name)));
         }
         Ok(())
     }
@@ -78,7 +78,7 @@ impl Session {
     }
 
     fn linked_place(&self, ino: Ino) -> anyhow::Result<Option<Place>> {
-        let link = lock(&self.links).get(&ino).cloned();
+        let link = self.links.lock().get(&ino).cloned();
         match link {
             Some((parent, name)) if self.named(parent, &name)? == Some(ino) => Ok(self.files.place_at(parent, name)?),
             _ => Ok(None),
@@ -170,7 +170,7 @@ impl Volume for Session {
     fn horizon_unix_ms(&self, period_ms: u64) -> u64 {
         let by_wall_clock = self.unix_ms().saturating_sub(period_ms);
         // The clock may have stepped back since the last tick.
-        lock(&self.clock).horizon_unix_ms(period_ms).min(by_wall_clock)
+        self.clock.lock().horizon_unix_ms(period_ms).min(by_wall_clock)
     }
 
     fn servers(&self) -> BTreeSet<String> {
@@ -178,7 +178,7 @@ impl Volume for Session {
     }
 
     fn edit(&self) -> MutexGuard<'_, ()> {
-        lock(&self.editing)
+        self.editing.lock()
     }
 
     fn get(&self, key: &Bytes) -> Result<Option<Bytes>> {

@@ -7,7 +7,6 @@ use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 
 use holdfast_system::escape;
 use holdfast_system::safe_path::{Node, RootedPath};
@@ -206,7 +205,7 @@ impl Pass<'_> {
             // A recently written file gets its time only once the final pass has found that nothing writes any more,
             // because a later pass would take an equal time for an equal copy.
             if self.plan.last && state.is_file() && is_recent(state, began_ms) {
-                let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut recent = self.recent.lock();
                 recent.push((to.clone(), state.clone()));
                 return Ok(());
             }
@@ -219,7 +218,7 @@ impl Pass<'_> {
 
     /// Sets the times that `copy_attributes` has postponed.
     pub(super) fn set_postponed_times(&self) {
-        let recent = std::mem::take(&mut *self.recent.lock().unwrap_or_else(PoisonError::into_inner));
+        let recent = std::mem::take(&mut *self.recent.lock());
         for (to, state) in recent {
             if let Err(error) = open_same_kind(&to, &state).and_then(|node| set_times(&node, &state)) {
                 self.attributes_failed(&to, error);

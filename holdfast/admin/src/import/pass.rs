@@ -11,7 +11,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use holdfast_health::status::words::bytes as amount;
 use holdfast_monitoring::clock::Clock;
 use holdfast_system::escape;
 use holdfast_system::safe_path::{RootedPath, TooDeep, Walk, is_too_deep};
+use parking_lot::Mutex;
 
 use super::inode::INCOMPLETE;
 use super::progress::Progress;

@@ -1,7 +1,6 @@
 //! Shows the progress of a pass. On a terminal it is one line that is updated, and elsewhere a new line every ten
 //! seconds.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use holdfast_health::status::words;
 use holdfast_monitoring::clock::Stopwatch;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
+use parking_lot::Mutex;
 
 use crate::Observer;
 
@@ -55,7 +55,7 @@ impl<'a> Progress<'a> {
         let terminal = self.observer.shows_progress();
         let elapsed = self.began.elapsed();
         // If another thread has the lock, that one shows the progress.
-        let Ok(mut shown) = self.shown.try_lock() else { return };
+        let Some(mut shown) = self.shown.try_lock() else { return };
         if elapsed < *shown + if terminal { EVERY } else { LINE_EVERY } {
             return;
         }

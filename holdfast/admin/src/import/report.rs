@@ -4,12 +4,12 @@
 //! for information.
 
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_health::status::words::{bytes, count};
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
+use parking_lot::Mutex;
 
 /// The most problems, and the most notes, that are printed. The report file has all.
 const SHOWN: usize = 10;
@@ -44,8 +44,8 @@ fn get(from: &AtomicU64) -> u64 {
     from.load(Ordering::Relaxed)
 }
 
-fn locked(list: &Mutex<Vec<String>>) -> std::sync::MutexGuard<'_, Vec<String>> {
-    list.lock().expect("no panic under the lock")
+fn locked(list: &Mutex<Vec<String>>) -> parking_lot::MutexGuard<'_, Vec<String>> {
+    list.lock()
 }
 
 impl Report {
@@ -62,11 +62,11 @@ impl Report {
     }
 
     pub(super) fn volume(&self, copy: &RootedPath) {
-        self.volumes.lock().expect("no panic under the lock").push(copy.clone());
+        self.volumes.lock().push(copy.clone());
     }
 
     pub(super) fn volumes(&self) -> Vec<RootedPath> {
-        self.volumes.lock().expect("no panic under the lock").clone()
+        self.volumes.lock().clone()
     }
 
     /// Returns true if nothing has changed during the pass, and everything was imported or the losses are `accepted`.

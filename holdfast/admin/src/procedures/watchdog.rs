@@ -2,12 +2,12 @@
 //! the rules. The daemon then undoes or continues the procedure from its record.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use holdfast_health::status::words;
 use holdfast_host::procedures::{Files, Request};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::Console;
@@ -41,7 +41,7 @@ impl Watchdog {
     }
 
     fn noticed(&self) -> MutexGuard<'_, Option<(Request, SystemTime)>> {
-        self.noticed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.noticed.lock()
     }
 
     /// Returns the operator's pending request, and notes that the runner has seen it. `Request::Forget` is left out,

@@ -3,9 +3,10 @@
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use holdfast_system::processes::Process;
+use parking_lot::Mutex;
 use rustix::io::{FdFlags, fcntl_setfd, retry_on_intr};
 use rustix::net::{RecvFlags, SendFlags, recv, send};
 use rustix::process::{geteuid, set_parent_process_death_signal, setsid};
@@ -42,14 +43,14 @@ pub unsafe fn become_worker() -> bool {
     };
     // Programs that the worker starts must not inherit the descriptors. This fails only for one that is not open.
     let _ = files.iter().try_for_each(|file| fcntl_setfd(file, FdFlags::CLOEXEC));
-    *INHERITED.lock().unwrap_or_else(PoisonError::into_inner) = Some(files);
+    *INHERITED.lock() = Some(files);
     true
 }
 
 /// Detaches from the terminal. This does nothing in a process that has no follower, or has detached already. Call it on
 /// the main thread.
 pub(crate) fn detach() -> io::Result<()> {
-    let Some([socket, output, errors]) = INHERITED.lock().unwrap_or_else(PoisonError::into_inner).take() else {
+    let Some([socket, output, errors]) = INHERITED.lock().take() else {
         return Ok(());
     };
     let _ = io::stdout().flush();

@@ -15,7 +15,6 @@ pub(crate) use service::AgentService;
 use crate::local::LocalNode;
 use crate::orders::Register;
 use crate::peers::Peers;
-use crate::sync::lock;
 use holdfast_config::{Unit, UnitControl};
 use holdfast_health::catalog::{Finding, Findings, Rule};
 use holdfast_health::status::procedures::{self, Progress};
@@ -25,9 +24,9 @@ use holdfast_replicator::AgentFacts;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::register;
 use holdfast_system::clock::unix_ms;
+use parking_lot::Mutex;
+use parking_lot::MutexGuard;
 use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::MutexGuard;
 
 /// The agent's last report, and what the daemon itself has found out about this node's ability to run the PBX.
 pub(crate) struct AgentState {
@@ -88,7 +87,7 @@ impl AgentLink {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, AgentState> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     /// Stores the agent's report and informs the replicator. `None` means that the agent has disconnected.

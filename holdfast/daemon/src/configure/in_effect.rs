@@ -1,16 +1,15 @@
 //! Compares a configuration with the settings that this node's daemon and agent use.
 
 use std::sync::Arc;
-use std::sync::Mutex;
 
 use holdfast_config::monitoring::Monitoring;
 use holdfast_config::settings::{self, Settings};
 use holdfast_config::{Config, Unit, units_fingerprint};
 use holdfast_proto::configure::Change;
+use parking_lot::Mutex;
 
 use crate::agent::AgentLink;
 use crate::local::LocalNode;
-use crate::sync::lock;
 
 /// Determines the configuration in effect. The agent reports only a fingerprint of its units, so this type remembers
 /// the last list of units that matched the fingerprint.
@@ -37,7 +36,7 @@ impl InEffect {
         let Some(reported) = self.agent.units_config() else {
             return (config, true);
         };
-        let mut remembered = lock(&self.units);
+        let mut remembered = self.units.lock();
         let lists = [&candidate.units, &*remembered, &config.units];
         let matching = lists
             .into_iter()

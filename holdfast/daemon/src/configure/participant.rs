@@ -5,7 +5,7 @@
 
 mod install;
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_config::Unit;
@@ -17,6 +17,7 @@ use holdfast_proto::configure::{Activated, DiffRequest, Done, NodeSettings, Prep
 use holdfast_storage::error::chain;
 use holdfast_system::clock::boottime_ms;
 use holdfast_system::escape;
+use parking_lot::{Mutex, MutexGuard};
 use tonic::{Request, Response, Status};
 
 use super::in_effect::{InEffect, changes};
@@ -26,7 +27,6 @@ use crate::orders::Register;
 use crate::peers::admit;
 use crate::recordings::Sessions;
 use crate::sync::blocking;
-use crate::sync::lock;
 
 /// A transaction expires after this time, in case its coordinator has disappeared.
 const EXPIRES_AFTER: Duration = Duration::from_secs(60);
@@ -83,7 +83,7 @@ impl ParticipantService {
     }
 
     fn open(&self) -> MutexGuard<'_, Option<OpenTransaction>> {
-        lock(&self.open)
+        self.open.lock()
     }
 
     fn file_error(&self, attempt: &str, error: &std::io::Error) -> Status {

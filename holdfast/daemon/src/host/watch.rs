@@ -1,6 +1,6 @@
 //! Reports what is wrong with the server's own settings, and points fail2ban at the PBX's log on the active node.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_config::Config;
@@ -9,11 +9,12 @@ use holdfast_host::fail2ban::{Fail2ban, Jails};
 use holdfast_host::{databases, firewall, survey};
 use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::control::Notice;
+use parking_lot::Mutex;
 
 use crate::agent::AgentLink;
 use crate::local::LocalNode;
 use crate::peers::Peers;
-use crate::sync::{blocking, lock};
+use crate::sync::blocking;
 
 const EVERY: Duration = Duration::from_secs(3);
 /// After a failure, the call to fail2ban or the firewall is retried once in this many rounds.
@@ -131,7 +132,7 @@ pub(crate) async fn watch(
             )
         });
         found.notices.extend(missing.filter(|_| !local.config.never_serves()));
-        *lock(&result) = found;
+        *result.lock() = found;
         next_turn(EVERY).await;
     }
 }

@@ -1,18 +1,18 @@
 //! Every request to a peer's control port goes through here: one channel for each peer, deadlines and typed errors.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_config::Node;
 use holdfast_health::status::words;
 use holdfast_proto::route::Route;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use crate::live::{Current, Live};
-use crate::sync::lock;
 
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(2);
 const KEEPALIVE_WITHIN: Duration = Duration::from_secs(3);
@@ -90,7 +90,7 @@ impl Client {
 
     /// Returns the shared channel to a peer. The returned channel keeps its address even if the peer moves later.
     pub(crate) fn channel(&self, name: &str) -> Result<Channel, PeerError> {
-        let (current, mut channels) = (self.live.current(), lock(&self.channels));
+        let (current, mut channels) = (self.live.current(), self.channels.lock());
         if channels
             .get(name)
             .is_none_or(|(made_for, _)| !Arc::ptr_eq(made_for, &current))

@@ -1,7 +1,7 @@
 //! Asks each peer for its status once a second, and sooner when a part of the daemon needs a fresh answer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_health::catalog::{Finding, Findings};
@@ -14,12 +14,12 @@ use holdfast_replicator::NodeId;
 use holdfast_replicator::exchange::EVERY_MS;
 use holdfast_replicator::membership::Snapshot;
 use holdfast_system::clock::{boottime_ms, unix_ms};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::Client;
 use crate::local::LocalNode;
-use crate::sync::lock;
 
 /// How long an operator's command waits for the peers' answers.
 const REFRESH_WITHIN: Duration = Duration::from_millis(400);
@@ -68,7 +68,7 @@ impl Peers {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, PeerState> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     /// Returns a peer's status, unless the last request for it has failed.

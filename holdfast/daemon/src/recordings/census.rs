@@ -6,7 +6,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use holdfast_fuse_mount::recordings::session::Session;
 use holdfast_proto::control::ArchiveCensus;
-use holdfast_recordings::active::{Active as _, lock};
+use holdfast_recordings::active::Active as _;
 use holdfast_recordings::archive::holds;
 use holdfast_recordings::{Volume as _, catalog};
 use holdfast_system::safe_path::TooDeep;
@@ -33,7 +33,7 @@ pub(super) async fn run(session: &Session) {
             if census.covered_files > 0 && census.archived_files > 0 {
                 factor = PAUSE_FACTOR;
             }
-            lock(&session.work().report).census = Some(census);
+            session.work().report.lock().census = Some(census);
         }
         tokio::time::sleep(((session.boottime() - began) * factor).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }

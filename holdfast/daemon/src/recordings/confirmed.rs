@@ -3,17 +3,17 @@
 //! The confirmed `DeletionRules` are stored in the register, the key-value store that the nodes share outside the log.
 //! Only the active node writes them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use holdfast_config::recordings::Recordings as Settings;
 use holdfast_health::status::Key;
 use holdfast_recordings::DeletionRules;
+use parking_lot::Mutex;
 
 use crate::live::Live;
 use crate::orders::Register;
-use crate::sync::lock;
 
 /// The daemon checks its configuration file once a second, so a confirmation may arrive before the rules that it
 /// confirms. `confirm` looks for them this many times.
@@ -62,7 +62,7 @@ impl Confirmed {
     ///
     /// Rules that delete more are not stored, so an edit that waits for its confirmation can still be undone.
     pub(super) fn follow_file(&self) {
-        let _writing = lock(&self.writing);
+        let _writing = self.writing.lock();
         let wanted = self.in_file();
         if self.rules().exceeded_by(&wanted).is_none() {
             self.register.set_value(Key::DeletionRules, wanted.text());
@@ -75,7 +75,7 @@ impl Confirmed {
         let shown = DeletionRules::parse(text).context("the rules are those of another release")?;
         for _ in 0..RELOAD_ATTEMPTS {
             if shown == self.in_file() {
-                let _writing = lock(&self.writing);
+                let _writing = self.writing.lock();
                 self.register.set_value(Key::DeletionRules, shown.text());
                 return Ok(());
             }

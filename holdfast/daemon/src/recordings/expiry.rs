@@ -15,7 +15,7 @@ use bytes::Bytes;
 use holdfast_fuse_mount::recordings::session::Session;
 use holdfast_health::status::words;
 use holdfast_proto::recordings::ExpiryPolicy;
-use holdfast_recordings::active::{Active as _, lock};
+use holdfast_recordings::active::Active as _;
 use holdfast_recordings::archiver::twice;
 use holdfast_recordings::policy::{self, Deadline, Permit, Timekeeper};
 use holdfast_recordings::purge::{Outcome, Purge, Stuck, Survey};
@@ -134,7 +134,7 @@ pub(super) async fn run(session: &Session, inputs: &RetentionInputs) {
     );
     let mut last_policy = ExpiryPolicy::default();
     let report_failure = |error: Option<anyhow::Error>| {
-        lock(&session.work().report).retention_failure = error.map(|error| format!("{error:#}"));
+        session.work().report.lock().retention_failure = error.map(|error| format!("{error:#}"));
     };
     loop {
         tokio::time::sleep(TICK).await;

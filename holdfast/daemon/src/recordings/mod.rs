@@ -24,14 +24,14 @@ pub(crate) use preview::preview;
 pub(crate) use retention::RetentionService;
 pub(crate) use service::RecordingsService;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_fuse_mount::recordings::Recordings;
 use holdfast_fuse_mount::recordings::session::{ReadSettings, Session, Upkeep};
 use holdfast_proto::control::{ArchiveCensus, Failover, Notice, RecordingsStatus};
 use holdfast_proto::recordings::Interruption;
-use holdfast_recordings::active::{Active as _, lock};
+use holdfast_recordings::active::Active as _;
 use holdfast_recordings::archiver;
 use holdfast_recordings::catalog::Listed;
 use holdfast_replicator::Handle;
@@ -39,6 +39,7 @@ use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::write::epoch::RoleEpoch;
 use holdfast_system::clock::unix_ms;
+use parking_lot::Mutex;
 
 use sharing::Sharing;
 use threads::{OnPanic, Threads};
@@ -86,11 +87,11 @@ impl Sessions {
     }
 
     fn current(&self) -> Option<Arc<Session>> {
-        lock(&self.running).as_ref().map(|running| Arc::clone(&running.session))
+        self.running.lock().as_ref().map(|running| Arc::clone(&running.session))
     }
 
     pub(crate) fn end(&self) {
-        let running = lock(&self.running).take();
+        let running = self.running.lock().take();
         if let Some(running) = running {
             running.session.end();
         }
@@ -113,7 +114,9 @@ impl Sessions {
             Role::Suspended { .. } | Role::HandOver { .. } => return,
             Role::Promoting { .. } | Role::Lost { .. } | Role::None => return self.end(),
         };
-        if lock(&self.running)
+        if self
+            .running
+            .lock()
             .as_ref()
             .is_some_and(|running| running.epoch == view.reign)
         {
@@ -153,15 +156,15 @@ impl Sessions {
         running.threads.keep_running("recordings", async move || {
             run_upkeep(&session, &on_panic, &sharing).await;
         });
-        *lock(&self.running) = Some(running);
+        *self.running.lock() = Some(running);
     }
 
     /// Returns the state of the recordings and the archive for status, or `None` if this node has no session.
     pub(crate) fn status(&self) -> Option<RecordingsStatus> {
         let session = self.current()?;
-        let report = lock(&session.work().report).clone();
+        let report = session.work().report.lock().clone();
         let archive = session.settings().archive;
-        let backlog = lock(&session.work().backlog).status();
+        let backlog = session.work().backlog.lock().status();
         Some(RecordingsStatus {
             kept_versions: report.kept_versions,
             kept_bytes: report.kept_bytes,

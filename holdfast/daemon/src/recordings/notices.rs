@@ -6,7 +6,7 @@ use holdfast_config::recordings::Archive;
 use holdfast_health::catalog::Kind;
 use holdfast_health::status::words;
 use holdfast_proto::control::Notice;
-use holdfast_recordings::active::{Active, MISSING_MAX, Report, lock};
+use holdfast_recordings::active::{Active, MISSING_MAX, Report};
 use holdfast_recordings::catalog::path_in;
 use holdfast_system::escape::escape;
 
@@ -36,10 +36,10 @@ impl Facts {
     pub(super) fn of(session: &impl Active, unconfirmed_keys: Option<String>) -> Self {
         let work = session.work();
         let archive = session.settings().archive;
-        let report = lock(&work.report).clone();
-        let waiting_files = lock(&work.backlog).status().backlog_files;
-        let upload_failure = lock(&work.backlog).failure();
-        let missing = lock(&work.missing);
+        let report = work.report.lock().clone();
+        let waiting_files = work.backlog.lock().status().backlog_files;
+        let upload_failure = work.backlog.lock().failure();
+        let missing = work.missing.lock();
         Self {
             now_unix_ms: session.unix_ms(),
             archive,

@@ -13,7 +13,7 @@ use holdfast_proto::recordings::{
     DeletionsRequest, ExpiryPolicy, FindCopyRequest, FoundCopy, HoldRequest, Item, LegalHold, Piece, ReviewRequest,
     Reviewed, TakeOverRequest, TakenOver,
 };
-use holdfast_recordings::active::{Active as _, lock};
+use holdfast_recordings::active::Active as _;
 use holdfast_recordings::hold::as_reason;
 use holdfast_recordings::policy::{self, Deadline};
 use holdfast_recordings::purge::{Edited, HoldEdit, Purge, Survey};
@@ -269,7 +269,7 @@ async fn review(session: &Session, inputs: &RetentionInputs, shown: Option<Expir
             "the settings or the time have changed since the question; run the command again"
         );
         policy::confirm(session, &wanted)?;
-        lock(&session.work().report).retention_failure = None;
+        session.work().report.lock().retention_failure = None;
     }
     if let Some(confirmed) = policy::confirmed(session)? {
         answer.is_confirmed = policy::covers(&confirmed, &wanted);

@@ -18,7 +18,7 @@ use holdfast_proto::recordings::recordings_server::Recordings;
 use holdfast_proto::recordings::{
     FetchRequest, Item, ListRequest, Piece, PurgeRequest, ReindexRequest, Reindexed, RepairRequest,
 };
-use holdfast_recordings::active::{Active as _, lock};
+use holdfast_recordings::active::Active as _;
 use holdfast_recordings::archive::Archive;
 use holdfast_recordings::catalog::{self, Listed, copy_id};
 use holdfast_recordings::{Error, PIECE, Volume as _, store};
@@ -119,7 +119,7 @@ impl RecordingsService {
         &self,
         work: impl FnOnce(Arc<Session>, mpsc::Sender<T>) -> F + Send + 'static,
     ) -> Result<Response<Answers<T>>, Status> {
-        let running = lock(&self.0.running);
+        let running = self.0.running.lock();
         let running = running
             .as_ref()
             .ok_or_else(|| Status::failed_precondition("this node is not active"))?;
@@ -314,7 +314,7 @@ async fn reindex(session: &Session, is_replaced: bool, sender: &mpsc::Sender<Rei
     let failures = Vec::from_iter(failures.iter().map(|(name, error)| format!("{name}: {error}")));
     tally.changed.set(added);
     failures.iter().for_each(|failure| tally.note_failure(failure));
-    lock(&session.work().report).reindex_failure = failures.first().cloned();
+    session.work().report.lock().reindex_failure = failures.first().cloned();
     send(sender, Reindexed { added, failures }).await
 }
 

@@ -78,7 +78,7 @@ impl Threads {
 mod tests {
     use std::sync::mpsc::{Receiver, channel};
 
-    use holdfast_recordings::active::{Claim, Work, lock};
+    use holdfast_recordings::active::{Claim, Work};
 
     use super::*;
 
@@ -105,7 +105,7 @@ mod tests {
             let names = [name(), tokio::task::spawn_blocking(name).await.unwrap()];
             let (catalog, claim) = (work.catalog.try_write(), Claim::try_new(&work, 7));
             sender.send((names, catalog.is_ok() && claim.is_some())).unwrap();
-            let (_backlog, mut report) = (lock(&work.backlog), lock(&work.report));
+            let (_backlog, mut report) = (work.backlog.lock(), work.report.lock());
             report.kept_versions += 1;
             assert!(report.kept_versions > 2, "the first two attempts panic");
         });

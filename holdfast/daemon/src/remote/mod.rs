@@ -22,7 +22,6 @@ use tokio::time::sleep;
 
 pub(crate) use self::paced::Paced;
 use crate::local::LocalNode;
-use crate::sync::lock;
 
 /// The limit must end well before the lease, which may depend on the heartbeats that it delays.
 const LIMIT_EVERY: Duration = Duration::from_millis(50);
@@ -101,7 +100,10 @@ pub(crate) async fn watch_writes(local: Arc<LocalNode>) {
     loop {
         let earlier = local.view();
         let written = local.handle.log_bytes_written();
-        lock(&remote.timeline).observe(boottime_ms(), earlier.sequenced, written);
+        remote
+            .timeline
+            .lock()
+            .observe(boottime_ms(), earlier.sequenced, written);
         sleep(MOMENT).await;
         let view = local.view();
         let is_awaited = |id: &u64| view.peers[id].up && !other_carries_writes(*id, &view, &earlier);
@@ -130,7 +132,7 @@ pub(crate) async fn measure_round_trips(local: Arc<LocalNode>) {
                 let peer = &current.config.cluster.nodes[id as usize - 1];
                 let time = round_trip(current.own().address, peer.control()).await;
                 measured.insert(id, (view.at_ms, is_awaited));
-                lock(&remote.round_trips).extend(time.map(|time| (id, time)));
+                remote.round_trips.lock().extend(time.map(|time| (id, time)));
             }
         }
     }

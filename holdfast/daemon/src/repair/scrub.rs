@@ -5,7 +5,6 @@ use super::Repairer;
 use super::record::Record;
 use super::repairer::no_thread;
 use crate::background;
-use crate::sync::lock;
 use bytes::Bytes;
 use holdfast_proto::control::{Scrub, ScrubEvent, ScrubResult};
 use holdfast_storage::error::{StoreError, chain};
@@ -15,7 +14,8 @@ use holdfast_storage::meta::digest;
 use holdfast_storage::store::identity::hex;
 use holdfast_storage::types::{BLOCK, Ino};
 use holdfast_system::clock::{boottime_ms, unix_ms};
-use std::sync::{Arc, Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tonic::Status;
@@ -110,7 +110,7 @@ impl State {
 
 impl Scrubber {
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     pub(in super::super) fn message(&self) -> Scrub {

@@ -2,7 +2,6 @@
 
 use super::Repairer;
 use super::repairer::READER_WAITS;
-use crate::sync::lock;
 use holdfast_replicator::integrity::compare_digests;
 use holdfast_replicator::integrity::{Damage, Environment as _, verify_with_peers, watch_unverified};
 use holdfast_storage::meta::Meta as _;
@@ -78,10 +77,15 @@ async fn repair_in_rounds(repairer: &Repairer) {
 pub(crate) async fn watch_digests(repairer: Arc<Repairer>) {
     let local = &repairer.local;
     loop {
-        let pause_ms = lock(&repairer.integrity.digests).pause_ms();
+        let pause_ms = repairer.integrity.digests.lock().pause_ms();
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         let view = local.view();
-        if lock(&repairer.integrity.digests).is_due(view.role, LogIndex(view.committed)) {
+        if repairer
+            .integrity
+            .digests
+            .lock()
+            .is_due(view.role, LogIndex(view.committed))
+        {
             compare_now(&repairer).await;
         }
     }
@@ -93,7 +97,7 @@ pub(crate) async fn compare_now(repairer: &Repairer) {
         return;
     };
     let local = &repairer.local;
-    let mut digests = lock(&repairer.integrity.digests);
+    let mut digests = repairer.integrity.digests.lock();
     let did_differ = digests.divergence().is_some();
     repairer
         .integrity

@@ -5,15 +5,14 @@ use super::receive::begin;
 use super::size::SizeCache;
 use crate::local::LocalNode;
 use crate::peers::Peers;
-use crate::sync::lock;
 use holdfast_proto::control::NodeStatus;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::resync::{
     Failure, OfferWatch, OldState, RepairWatch, ResyncError, agrees, is_offer, offer_request,
 };
 use holdfast_storage::meta::Meta as _;
+use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::Mutex;
 use std::time::Duration;
 
 /// The timeout is short because the loop that waits for the answer also handles SIGTERM and systemd's watchdog.
@@ -45,7 +44,7 @@ impl Offers {
     }
 
     fn set_refusal(&self, refusal: Option<Failure>) {
-        let mut known = lock(&self.refusal);
+        let mut known = self.refusal.lock();
         // The figures of a full disk change all the time, and are logged only once.
         let is_full = |failure: &Failure| matches!(failure.error, ResyncError::DiskFull { .. });
         let is_known =
@@ -57,7 +56,7 @@ impl Offers {
     }
 
     pub(crate) fn refusal(&self) -> Option<Failure> {
-        lock(&self.refusal).clone()
+        self.refusal.lock().clone()
     }
 
     /// Returns the Raft ids of the peers that offer this node a resync.

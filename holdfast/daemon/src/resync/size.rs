@@ -3,10 +3,10 @@
 
 use crate::background;
 use crate::local::LocalNode;
-use crate::sync::lock;
 use holdfast_storage::store::size::Size;
 use holdfast_system::clock::boottime_ms;
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A caller waits this long for a measurement, which suffices for a small store.
@@ -31,7 +31,7 @@ impl SizeCache {
     pub(super) async fn get(&self, local: &LocalNode) -> Option<Size> {
         let began_ms = boottime_ms();
         {
-            let mut state = lock(&self.0);
+            let mut state = self.0.lock();
             let Some(overdue_ms) = began_ms.checked_sub(state.due_ms) else {
                 return state.size;
             };
@@ -46,11 +46,11 @@ impl SizeCache {
             let now_ms = boottime_ms();
             let due_ms = now_ms + REST_FACTOR * (now_ms - began_ms);
             if let Some(cache) = cache.upgrade() {
-                *lock(&cache) = State { size, due_ms };
+                *cache.lock() = State { size, due_ms };
             }
         };
         let has_no_thread = tokio::time::timeout(WAIT, background::run("hf-side-resync", measure)).await == Ok(None);
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         if has_no_thread {
             state.due_ms = began_ms;
         }

@@ -7,7 +7,6 @@ use crate::local::LocalNode;
 use crate::peers::calling_peer_id;
 use crate::repair::Repairer;
 use crate::sync::blocking;
-use crate::sync::lock;
 use holdfast_proto::copy::copy_server::Copy;
 use holdfast_proto::copy::{
     BeginRequest, Begun, BlocksAnswer, BlocksRequest, EndRequest, Ended, KeysAnswer, KeysRequest, Piece, PiecesRequest,
@@ -21,9 +20,10 @@ use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::resync::Source;
 use holdfast_system::clock::boottime;
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt as _;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -74,7 +74,7 @@ impl ResyncService {
     }
 
     fn sessions(&self) -> MutexGuard<'_, BTreeMap<NodeId, (u64, Session)>> {
-        lock(&self.sessions)
+        self.sessions.lock()
     }
 
     /// Finds the caller's session, and extends the time for which the log is retained for it.
@@ -112,7 +112,7 @@ impl ResyncService {
                 };
                 handle.go_on_copy(session.receiver.0, &session.basis);
                 let (now, sequenced) = (boottime(), service.local.view().sequenced);
-                let mut pace = service.pace.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut pace = service.pace.lock();
                 let rest = pace.rest(now.saturating_sub(began), sequenced, now.as_millis() as u64);
                 drop(pace);
                 if let Some(rest) = rest {

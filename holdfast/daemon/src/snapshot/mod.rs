@@ -20,8 +20,9 @@ pub(crate) use registry::Registry;
 pub use registry::check_name;
 pub(crate) use service::server;
 
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use crate::integrity::Integrity;
 use crate::local::LocalNode;

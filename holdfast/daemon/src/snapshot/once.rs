@@ -7,7 +7,6 @@ use super::Context;
 use super::registry::Reservation;
 use crate::orders::Register;
 use crate::peers::Peers;
-use crate::sync::lock;
 use holdfast_health::status::jobs;
 use holdfast_proto::control::NodeStatus;
 use holdfast_proto::snapshot::CreateRequest;
@@ -40,7 +39,7 @@ struct LocalClaim<'a>(&'a Context, String);
 
 impl Drop for LocalClaim<'_> {
     fn drop(&mut self) {
-        lock(&self.0.claimed).remove(&self.1);
+        self.0.claimed.lock().remove(&self.1);
     }
 }
 
@@ -50,7 +49,7 @@ pub(super) async fn claim<'a>(
     job: &str,
     rivals: &mut turns::Rivals,
 ) -> Result<Claim<'a>, String> {
-    if !lock(&context.claimed).insert(job.to_owned()) {
+    if !context.claimed.lock().insert(job.to_owned()) {
         return Err(context.local.node().name.clone());
     }
     Ok(Claim {

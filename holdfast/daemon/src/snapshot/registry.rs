@@ -2,13 +2,12 @@
 
 use holdfast_proto::control::Snapshot;
 use holdfast_system::clock::unix_ms;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tonic::Status;
-
-use crate::sync::lock;
 
 /// The number of snapshots is limited because each one makes its own copy of a block that is overwritten.
 const SNAPSHOTS_MAX: usize = 16;
@@ -100,7 +99,7 @@ pub(crate) struct Registry {
 
 impl Registry {
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     pub(crate) fn list(&self) -> Vec<Snapshot> {

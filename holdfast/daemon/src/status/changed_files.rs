@@ -3,9 +3,8 @@
 use holdfast_replicator::Handle;
 use holdfast_replicator::node::dropped::Dropped;
 use holdfast_storage::types::Ino;
-use std::sync::{Mutex, OnceLock};
-
-use crate::sync::lock;
+use parking_lot::Mutex;
+use std::sync::OnceLock;
 
 /// The maximum number of file names in one status message. `FILES_LOGGED` is the maximum in one log line.
 const FILES_NAMED: usize = 8;
@@ -53,14 +52,14 @@ impl ChangedFiles {
     /// Queues the files for `log_files` if there are more than the status can name.
     fn queue_for_log(&self, what: &'static str, files: &[Ino]) {
         if files.len() > FILES_NAMED {
-            let mut unlogged = lock(&self.unlogged);
+            let mut unlogged = self.unlogged.lock();
             unlogged.push((what, files.to_vec()));
         }
     }
 
     /// Logs the names that status has left out. This reads directories and may block.
     pub(crate) fn log_files(&self) {
-        let unlogged = std::mem::take(&mut *lock(&self.unlogged));
+        let unlogged = std::mem::take(&mut *self.unlogged.lock());
         for (what, files) in unlogged {
             let (names, unfound) = holdfast_host::paths::of_files(self.handle.store(), &files, ENTRIES_READ_MAX);
             for chunk in names.chunks(FILES_LOGGED) {
@@ -79,7 +78,7 @@ impl ChangedFiles {
     /// Returns the names of the files that discarded entries changed. A file that those entries created is identified
     /// only by its name, because its inode number may have been reused.
     pub(crate) fn dropped_files(&self, dropped: &Dropped) -> String {
-        let mut known = lock(&self.dropped);
+        let mut known = self.dropped.lock();
         if let Some((_, names)) = known.as_ref().filter(|(of, _)| of == dropped) {
             return names.clone();
         }

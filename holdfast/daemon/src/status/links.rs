@@ -4,7 +4,6 @@ use holdfast_proto::control::{Connection, Link};
 use holdfast_replicator::node::view::View;
 
 use crate::status::Sources;
-use crate::sync::lock;
 
 /// A peer that has been silent on both ports for this long counts as no longer heard.
 const HEARD_MS: u64 = 3_000;
@@ -29,10 +28,10 @@ pub(crate) fn of(sources: &Sources, view: &View, now_ms: u64) -> Vec<Link> {
         // A peer that has never reported its log has the index 0.
         let known = stream.filter(|stream| is_leader && stream.last_index > 0 && !stream.other_history);
         let last_index = known.map(|stream| stream.last_index);
-        let round_trip = lock(&remote.round_trips).get(&id).copied().unwrap_or_default();
+        let round_trip = remote.round_trips.lock().get(&id).copied().unwrap_or_default();
         Link {
-            behind_ms: last_index.map_or(0, |index| lock(&remote.timeline).age_after(index, now_ms)),
-            is_further_behind: last_index.is_some_and(|index| lock(&remote.timeline).begins_after(index)),
+            behind_ms: last_index.map_or(0, |index| remote.timeline.lock().age_after(index, now_ms)),
+            is_further_behind: last_index.is_some_and(|index| remote.timeline.lock().begins_after(index)),
             round_trip_us: round_trip.as_micros() as u64,
             peer: peer.name.clone(),
             replication: Some(Connection {

@@ -52,7 +52,7 @@ pub(crate) struct Sources {
     pub(crate) recordings: Arc<Sessions>,
     pub(crate) space: Arc<Warnings>,
     pub(crate) local_files: crate::local_files::LocalFilesService,
-    pub(crate) server: Arc<std::sync::Mutex<crate::host::Surveyed>>,
+    pub(crate) server: Arc<parking_lot::Mutex<crate::host::Surveyed>>,
     pub(crate) monitor: Arc<Monitor>,
     pub(crate) backup: Arc<crate::backup::Facts>,
     pub(crate) installer: ParticipantService,
@@ -98,12 +98,17 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
     let findings = notices::findings(sources, &view, offer);
     let cannot_because =
         notices::cannot_take_over(sources, &view, findings, agent.as_ref(), mount_fault.as_ref(), offer);
-    let pbx_jails = crate::sync::lock(&sources.server).pbx_jails.clone();
+    let pbx_jails = sources.server.lock().pbx_jails.clone();
     let trust = sources.integrity.trust();
     // This is read before the notices, so that a status in which the ports have been compared also has their alarm.
     let awaits_ports = crate::readiness::awaits_ports(&sources.local, agent.as_ref(), &sources.register);
-    let log_lasts_s =
-        crate::sync::lock(&sources.local.live.remote.timeline).log_lasts_s(sources.local.handle.log_bytes());
+    let log_lasts_s = sources
+        .local
+        .live
+        .remote
+        .timeline
+        .lock()
+        .log_lasts_s(sources.local.handle.log_bytes());
     let mut status = NodeStatus {
         awaits_ports,
         log_lasts_s,

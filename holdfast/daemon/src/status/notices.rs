@@ -19,7 +19,6 @@ use holdfast_system::clock::unix_ms;
 use holdfast_system::escape;
 
 use crate::status::Sources;
-use crate::sync::lock;
 
 pub(crate) use readiness::{cannot_take_over, findings};
 
@@ -173,7 +172,7 @@ impl Notices<'_> {
         }
         let remote = &sources.local.live.remote;
         if let Some(id) = *remote.awaited.borrow()
-            && let Some(time) = lock(&remote.round_trips).get(&id).filter(|time| **time >= DISTANT_FROM)
+            && let Some(time) = remote.round_trips.lock().get(&id).filter(|time| **time >= DISTANT_FROM)
         {
             let (name, ms) = (sources.local.name_of(id), time.as_millis());
             self.raise(
@@ -235,7 +234,7 @@ pub(crate) fn of(
     notices.snapshots();
     notices.configuration();
     notices.version(agent);
-    notices.found.extend(lock(&sources.server).notices.clone());
+    notices.found.extend(sources.server.lock().notices.clone());
     notices.found.extend(sources.local_files.notice());
     notices.panics();
     notices.dropped_log_lines(agent);

@@ -4,9 +4,10 @@
 //! next local sequence number, so peers and the file writer can ask for the changes after the last one that they have.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use holdfast_proto::events::{Cursor, Record};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::event::ORDER_KEY;
@@ -83,7 +84,7 @@ impl Journal {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns a channel whose value is the sequence number of the last change.

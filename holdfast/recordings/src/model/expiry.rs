@@ -4,11 +4,11 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::Mutex;
 
 use bytes::Bytes;
 use holdfast_proto::backups::CarriedList;
 use holdfast_proto::recordings::{ExpiryPolicy, LegalHold};
+use parking_lot::Mutex;
 
 use super::seams::Cluster;
 use super::world::{Node, World};

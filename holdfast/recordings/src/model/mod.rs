@@ -13,11 +13,11 @@ mod world;
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
-use std::sync::Mutex;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
 use holdfast_proto::recordings::{ArchivedCopy, FileRecord, KnownArchive};
+use parking_lot::Mutex;
 
 use crate::archive::Archive;
 use crate::catalog::{self, Listed, put};

@@ -4,12 +4,12 @@
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::sync::{Mutex, MutexGuard};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, LocalBoxStream, StreamExt as _, TryStreamExt as _};
 use holdfast_proto::recordings::Attributes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Mutation;
 use super::world::{Object, SYSTEM_DISK, World};

@@ -10,8 +10,8 @@ use holdfast_storage::integrity::repair::Since;
 use holdfast_storage::log::LogReader;
 use holdfast_storage::resync::Joint;
 use holdfast_storage::types::{LogIndex, Term};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// A receiver that sends no request for this long is gone.
 const REQUEST_TIMEOUT_MS: u64 = 30_000;
@@ -32,7 +32,7 @@ struct Keep {
 
 impl Kept {
     fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Keep>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn keep(&self, node: u64, after: LogIndex, until_ms: u64) {

@@ -17,9 +17,10 @@ use super::stranded::Unshared;
 use holdfast_proto::history::{EntryHash, Stage, Standing};
 use holdfast_proto::relation::Summary;
 use holdfast_storage::store::ancestry::Ancestry;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::Notify;
 
 /// A handshake counts for this long. A peer with another history reconnects much more often.
@@ -150,7 +151,7 @@ impl Lineage {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the number of this store's history, or zero if it has none yet.

@@ -5,7 +5,7 @@ use super::last_changed::{Changed, changed_between};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::log::LogReader;
 use holdfast_storage::types::LogIndex;
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 
 /// The most bytes of the log to examine. An active node that cannot replicate accepts little more than this.
 const BYTES_MAX: usize = 8 << 20;
@@ -29,12 +29,12 @@ pub(crate) struct Drops(Mutex<Option<Dropped>>);
 
 impl Drops {
     pub(crate) fn all(&self) -> Option<Dropped> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     /// Takes over the record of the replica that ran here before a resync.
     pub(crate) fn inherit(&self, dropped: Dropped) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         known.get_or_insert(dropped);
     }
 
@@ -58,7 +58,7 @@ impl Drops {
         if changes == 0 {
             return;
         }
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         let mut all = known.take().map(|dropped| dropped.changed).unwrap_or_default();
         all.entries += changes;
         all.files.extend(changed.files);

@@ -3,10 +3,11 @@
 use super::tls::node_name;
 use crate::register::keys::{FormerKeys, KeyState};
 use holdfast_config::tls::Verifier;
+use parking_lot::RwLock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// Returns the fingerprint of a certificate's public key. A renewal with the same key does not change it.
 pub fn key_fingerprint(certificate: &CertificateDer<'_>) -> Option<String> {
@@ -28,11 +29,11 @@ pub struct RetiredKeys(Arc<RwLock<FormerKeys>>);
 
 impl RetiredKeys {
     pub fn set(&self, keys: FormerKeys) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = keys;
+        *self.0.write() = keys;
     }
 
     pub(super) fn state(&self, certificate: &CertificateDer<'_>) -> KeyState {
-        let former = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let former = self.0.read();
         if !former.is_empty()
             && let Some(name) = node_name(certificate)
             && let Some(fingerprint) = key_fingerprint(certificate)

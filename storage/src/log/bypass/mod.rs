@@ -27,11 +27,12 @@ use crate::disk::buffer::Buffer;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::is_unreadable;
 use crate::types::{BLOCK, Ino, LogIndex};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The conditions under which a write bypasses the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,7 +151,7 @@ impl Bypasses {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn get(&self, index: LogIndex) -> Option<Arc<Bypass>> {
@@ -201,7 +202,7 @@ impl Bypasses {
 
     /// Prevents new bypasses until the guard is dropped.
     pub(crate) fn pause(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock().unwrap_or_else(PoisonError::into_inner)
+        self.turn.lock()
     }
 
     pub(super) fn insert(&self, index: LogIndex, bypass: Arc<Bypass>) {

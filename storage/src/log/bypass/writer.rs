@@ -87,7 +87,7 @@ impl<D: Disk> BypassWriter<D> {
         let candidates = entries.iter().filter_map(|entry| self.observe(entry, thresholds));
         let candidates: Vec<_> = candidates.collect();
         let bypasses = self.bypasses.clone();
-        let turn = (!candidates.is_empty()).then(|| bypasses.turn.try_lock().ok());
+        let turn = (!candidates.is_empty()).then(|| bypasses.turn.try_lock());
         let Some(_turn) = turn.flatten() else {
             return Ok(BTreeMap::new());
         };

@@ -30,9 +30,10 @@ use crate::store::identity::Identity;
 use crate::store::size::Size;
 use crate::types::Ino;
 use blocks::BlockFile;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// No block is set aside when the free space falls to the reserve divided by this number. Applying stops there too.
 const FLOOR_SHARE: u64 = 4;
@@ -109,7 +110,7 @@ impl<D: Disk, M: Meta> KeptState<D, M> {
     }
 
     fn contents(&self) -> MutexGuard<'_, Option<Contents<M>>> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contents.lock()
     }
 
     /// Returns the record, unless the state was dropped.
@@ -162,7 +163,7 @@ impl<D: Disk, M: Meta> KeptState<D, M> {
 
     /// Drops the state because the new one is complete. If another thread is using it, a later call does that.
     pub(crate) fn release(&self) {
-        let Ok(mut contents) = self.contents.try_lock() else {
+        let Some(mut contents) = self.contents.try_lock() else {
             return;
         };
         let Some(Contents { meta, .. }) = contents.take() else {

@@ -11,7 +11,8 @@ use holdfast_replicator::write::sequencer::Now;
 use holdfast_storage::error::chain;
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::types::LogIndex;
-use std::sync::{Arc, Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 
 type LogWorker = worker::LogWorker<FaultyDisk, SimMeta>;
 type ApplyWorker = worker::ApplyWorker<FaultyDisk, SimMeta>;
@@ -60,7 +61,7 @@ impl Workers {
     }
 
     pub fn apply(&self) -> MutexGuard<'_, ApplyWorker> {
-        self.apply.lock().expect("one thread")
+        self.apply.lock()
     }
 
     pub fn first_poll() -> (u64, Event) {
@@ -156,14 +157,14 @@ impl Workers {
         if turn.random.chance(500) && store.placements.bytes() == 0 {
             let (apply, reports) = (self.apply.clone(), during.clone());
             let step = move || {
-                let mut report = |report| reports.lock().expect("one thread").push(report);
-                apply.lock().expect("one thread").step(&mut report);
+                let mut report = |report| reports.lock().push(report);
+                apply.lock().step(&mut report);
             };
             disk.beside(turn.random.between(0, 8), Box::new(step));
         }
         let outcome = self.checkpoint.run(due, turn.now.boot_ms);
         disk.nothing_beside();
-        let mut reports = std::mem::take(&mut *during.lock().expect("one thread"));
+        let mut reports = std::mem::take(&mut *during.lock());
         match outcome {
             Ok(done) => {
                 let pause_us = if done.has_advanced { 10 } else { POLL_EVERY_US };

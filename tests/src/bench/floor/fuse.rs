@@ -7,7 +7,7 @@ use std::ffi::{CString, OsStr, OsString};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
@@ -16,6 +16,7 @@ use fuser::{
     KernelConfig, LockOwner, OpenFlags, Owner, ReplyAttr, ReplyCreate, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite,
     Request, Session, SessionACL, WriteFlags,
 };
+use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags, open};
 use rustix::mount::{MountFlags, mount};
 
@@ -86,7 +87,7 @@ struct Known {
 
 impl Names {
     fn known<T>(&self, with: impl FnOnce(&mut Known) -> T) -> T {
-        with(&mut self.known.lock().expect("no panic under the lock"))
+        with(&mut self.known.lock())
     }
 
     fn attr(&self, ino: INodeNo) -> Option<FileAttr> {

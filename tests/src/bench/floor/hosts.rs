@@ -6,12 +6,13 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use parking_lot::{Condvar, Mutex};
 
 use crate::clock::{Deadline, now};
 
@@ -98,15 +99,15 @@ struct Synced {
 
 impl Synced {
     fn has(&self, host: usize, count: u64) {
-        self.counts.lock().expect("no panic under the lock")[host] = count;
+        self.counts.lock()[host] = count;
         self.more.notify_all();
     }
 
     /// Waits until two of the three hosts have synced `count` records. Returns the number that two hosts have synced.
     fn wait(&self, count: u64) -> u64 {
-        let counts = self.counts.lock().expect("no panic under the lock");
-        let counts = self.more.wait_while(counts, |counts| by_two(counts) < count);
-        by_two(&counts.expect("no panic under the lock"))
+        let mut counts = self.counts.lock();
+        self.more.wait_while(&mut counts, |counts| by_two(counts) < count);
+        by_two(&counts)
     }
 }
 
@@ -142,7 +143,7 @@ impl Hosts {
 
     /// Sends one record to both peers and to the local log, and returns its sequence number.
     fn send(&self) -> Result<u64> {
-        let mut sending = self.sending.lock().expect("no panic under the lock");
+        let mut sending = self.sending.lock();
         for stream in &mut sending.streams {
             stream.write_all(&self.record)?;
         }

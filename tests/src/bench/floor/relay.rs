@@ -7,11 +7,12 @@ use std::collections::VecDeque;
 use std::io::{BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
 
 use anyhow::Result;
 use fuser::ReplyWrite;
+use parking_lot::Mutex;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 
 const PORT: u16 = 7498;
@@ -69,7 +70,7 @@ impl Relay {
         let length = data.len() as u32;
         let frame = [&length.to_le_bytes(), data].concat();
         let request = Request { frame, length, reply };
-        self.queue.lock().expect("no panic under the lock").push(request);
+        self.queue.lock().push(request);
         rustix::io::write(&self.wake, &1u64.to_ne_bytes()).expect("the counter does not overflow");
     }
 
@@ -84,7 +85,7 @@ impl Relay {
             let [has_requests, has_answers] = sources.map(|source| !source.revents().is_empty());
             if has_requests {
                 rustix::io::read(&self.wake, &mut [0; 8])?;
-                let requests = std::mem::take(&mut *self.queue.lock().expect("no panic under the lock"));
+                let requests = std::mem::take(&mut *self.queue.lock());
                 for request in requests {
                     writes.write_all(&request.frame)?;
                     unanswered.push_back(request);

@@ -10,13 +10,14 @@ use std::ops::Deref;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use holdfast_tests::clock::{Deadline, pause, wait_for};
 use holdfast_tests::lab::netns::Netns;
 use holdfast_tests::process::run_ok;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use rustix::thread::CpuSet;
 
@@ -144,7 +145,7 @@ impl Guests {
     }
 
     fn power(&self) -> MutexGuard<'_, [Power; 3]> {
-        self.power.lock().unwrap_or_else(PoisonError::into_inner)
+        self.power.lock()
     }
 
     pub(crate) fn power_off(&self, guest: usize) {

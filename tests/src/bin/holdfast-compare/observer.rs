@@ -4,11 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use holdfast_tests::clock::{Deadline, now, pause};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::guests::{Guests, HARNESS, NAMES, VIP, direct_source};
 use crate::ledger::REPORT_PORT;
@@ -104,7 +105,7 @@ impl Observer {
     }
 
     pub(crate) fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The files that are still being written come back with their next report.

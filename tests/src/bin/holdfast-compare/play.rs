@@ -1,12 +1,12 @@
 //! Takes calls through one fault and its end, and measures what the phones and the data have suffered.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_tests::clock::{now, pause, wait_for};
 use holdfast_tests::phones::{Call, Side};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::fault::{self, Fault};
@@ -53,7 +53,7 @@ struct Answers(Mutex<Vec<Instant>>);
 
 impl Answers {
     fn all(&self) -> MutexGuard<'_, Vec<Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn dial_until(&self, site: &Site, is_over: &AtomicBool) {

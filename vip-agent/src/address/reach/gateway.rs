@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::select_ok;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 use vip_agent_core::reach::Gateway;
 
@@ -33,7 +34,7 @@ pub(super) struct Gateways(Mutex<BTreeMap<Gateway, Arc<Link>>>);
 impl Gateways {
     /// Opens a socket for each new gateway in the survey, and closes those that are out of date.
     pub(super) fn follow(&self, survey: &Survey) {
-        let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.0.lock();
         let known = std::mem::take(&mut *links);
         for (gateway, (attachment, source)) in &survey.gateways {
             let open = || {
@@ -56,13 +57,7 @@ impl Gateways {
     pub(super) async fn ask(&self, gateways: &[Gateway], within: Duration) -> Result<()> {
         let addresses: Vec<String> = gateways.iter().map(|gateway| gateway.address.to_string()).collect();
         let doing = format!("asking {} for its MAC address", addresses.join(" and "));
-        let link = |gateway| {
-            self.0
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .get(gateway)
-                .cloned()
-        };
+        let link = |gateway| self.0.lock().get(gateway).cloned();
         let asked: Vec<_> = gateways
             .iter()
             .filter_map(link)
@@ -92,7 +87,7 @@ impl Link {
 
     /// Reads what has arrived, and returns the updated count.
     fn count_answers(&self) -> u64 {
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = self.answers.lock();
         *answers += u64::from(self.neighbours.listen(&[]).answer);
         *answers
     }

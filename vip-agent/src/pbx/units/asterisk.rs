@@ -10,10 +10,11 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_system::processes::Process;
+use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use vip_agent_core::Ends;
 
@@ -97,12 +98,12 @@ impl AsteriskWatch {
         let watch = self.0.clone();
         let search = spawn_blocking(move || {
             // At most one thread waits for a process that is stuck.
-            if let Ok(mut watch) = watch.try_lock() {
+            if let Some(mut watch) = watch.try_lock() {
                 watch.compare(&search(&scope));
             }
         });
         let _ = tokio::time::timeout(SEARCH_WITHIN, search).await;
-        let Ok(mut watch) = self.0.try_lock() else {
+        let Some(mut watch) = self.0.try_lock() else {
             return;
         };
         if std::mem::take(&mut watch.has_restarted) {

@@ -8,19 +8,20 @@ use std::fs;
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use holdfast_config::binds::{Mounts, detach, detach_dead, resolve_parent, write_list};
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Unit, UnitControl, link_target};
 use holdfast_health::catalog::Fault;
 use holdfast_system::safe_path::RootedPath;
+use parking_lot::Mutex;
 use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_bind, mount_change, unmount};
 use tracing::{info, warn};
 
 use super::spawn::off_runtime;
 use super::systemd::Conditions;
-use super::{ClusterView, lock, misconfigured};
+use super::{ClusterView, misconfigured};
 use crate::error::{Error, Result};
 
 /// The binds of all units of this node.
@@ -50,8 +51,8 @@ impl Binds {
 
     /// Uses the binds of these units from here on.
     pub(super) fn set_units(&self, units: &[Unit]) {
-        *lock(&self.units) = units.to_vec();
-        lock(&self.absent).clear();
+        *self.units.lock() = units.to_vec();
+        self.absent.lock().clear();
     }
 
     pub(crate) fn mount(&self) -> &Path {
@@ -68,7 +69,7 @@ impl Binds {
 
     /// Returns the links and binds of all units.
     pub(crate) fn replicated(&self) -> Vec<PathBuf> {
-        let units = lock(&self.units);
+        let units = self.units.lock();
         units
             .iter()
             .flat_map(|unit| unit.links.iter().chain(&unit.binds))
@@ -78,7 +79,7 @@ impl Binds {
 
     /// Returns the binds of these units, without those that are still links, each with its unit's name.
     fn binds_of(&self, is_chosen: impl Fn(&Unit) -> bool) -> Vec<(String, PathBuf)> {
-        let units = lock(&self.units).clone();
+        let units = self.units.lock().clone();
         let chosen = units.iter().filter(|unit| is_chosen(unit));
         let all = chosen.flat_map(|unit| unit.binds.iter().map(|path| (unit.name.clone(), path.clone())));
         // Unlike most calls, `readlink` asks nothing of a mount that hangs.
@@ -105,7 +106,7 @@ impl Binds {
 
     /// Makes sure that a unit would start on the replicated data. It may use the directories of any critical unit.
     pub(super) async fn prepare(self: &Arc<Self>, unit: &str) -> Result<()> {
-        if lock(&self.units).iter().all(|unit| unit.binds.is_empty()) {
+        if self.units.lock().iter().all(|unit| unit.binds.is_empty()) {
             return Ok(());
         }
         let this = self.clone();
@@ -132,7 +133,7 @@ impl Binds {
     fn reconcile_blocking(&self) -> Vec<(String, Fault)> {
         let mut problems = Vec::new();
         if self.cluster.mandate().is_fenced && !self.binds_of(|_| true).is_empty() {
-            let _changing = lock(&self.changing);
+            let _changing = self.changing.lock();
             if let Err(error) = detach_dead(&self.replicated()).and_then(|()| self.update_marker()) {
                 warn!(%error, "cannot detach the replicated directories");
             }
@@ -146,7 +147,7 @@ impl Binds {
 
     /// Mounts the missing binds of the chosen units. Returns the unit's name and a message for each failure.
     fn bind_missing(&self, is_chosen: impl Fn(&Unit) -> bool) -> Vec<(String, String)> {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         if let Err(error) = self.publish() {
             warn!(%error, "cannot list the replicated directories for `holdfast if-active`");
         }
@@ -174,7 +175,7 @@ impl Binds {
         let Some(run) = self.marker.parent() else { return Ok(()) };
         let binds = self.binds_of(|_| true).into_iter().map(|(_, path)| path);
         let directories = Vec::from_iter(std::iter::once(self.mount.clone()).chain(binds));
-        let has_units = !lock(&self.units).is_empty();
+        let has_units = !self.units.lock().is_empty();
         write_list(run, has_units.then_some(&directories))
     }
 
@@ -190,14 +191,16 @@ impl Binds {
         holdfast_system::directories::create_like(&local, &link_target(&self.mount, path))?;
         let target = local.open_directory()?;
         mount_bind(descriptor_path(&source), descriptor_path(&target))?;
-        lock(&self.absent).clear();
+        self.absent.lock().clear();
         info!("{} shows the replicated data", path.display());
         Ok(())
     }
 
     /// Mounts each directory of `keep_local` over its replicated copy. A failure leaves that copy, and stops no PBX.
     fn keep_local(&self) -> io::Result<()> {
-        let kept: Vec<_> = lock(&self.units)
+        let kept: Vec<_> = self
+            .units
+            .lock()
             .iter()
             .flat_map(|unit| unit.keep_local.clone())
             .collect();
@@ -207,13 +210,13 @@ impl Binds {
         for (_, bind) in self.binds_of(|_| true) {
             for inner in kept.iter().filter_map(|path| path.strip_prefix(&bind).ok()) {
                 let point = resolve_parent(&bind).join(inner);
-                if !lock(&self.absent).contains(&point)
+                if !self.absent.lock().contains(&point)
                     && holdfast_system::mounts::own()?.iter().all(|mount| mount.point != point)
                     && Mounts::read()?.is_bound(&bind, &self.mount)
                     && let Err(error) = self.bind_local(&bind, inner)
                 {
                     warn!(%error, "{} shows the replicated files instead of this node's", point.display());
-                    lock(&self.absent).push(point);
+                    self.absent.lock().push(point);
                 }
             }
         }
@@ -263,7 +266,7 @@ impl Binds {
 
     /// Returns each systemd service with the conditions that keep it from starting on the local directories.
     pub(crate) fn conditions(&self) -> Vec<Conditions> {
-        let units = lock(&self.units).clone();
+        let units = self.units.lock().clone();
         let of_unit = |unit: &Unit| {
             let UnitControl::Systemd { unit: service } = &unit.control else {
                 return None;

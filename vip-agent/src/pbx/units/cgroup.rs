@@ -13,8 +13,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 use tracing::warn;
@@ -72,10 +72,7 @@ impl Cgroup {
     /// Remembers the session of a start command. The command leads its own session, so its process id is the session's.
     pub(super) fn remember_session(&self, process: Option<u32>) {
         let session = process.and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
-        self.sessions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .extend(session);
+        self.sessions.lock().extend(session);
     }
 
     pub(super) fn populated(&self) -> bool {
@@ -130,7 +127,7 @@ impl Cgroup {
     /// Returns the processes in the remembered sessions. It forgets the sessions that have ended, because their ids
     /// will be used again.
     fn members_by_session(&self) -> Vec<Pid> {
-        let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sessions = self.sessions.lock();
         let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
         let mut members: Vec<(Pid, Pid)> = processes.filter_map(|entry| with_session(&entry.file_name())).collect();
         members.retain(|(_, session)| sessions.contains(session));
@@ -260,9 +257,6 @@ mod tests {
             sessions: Mutex::default(),
         };
         is_killed_at_once(&cgroup, "sleep 1000").await;
-        assert!(
-            cgroup.sessions.lock().unwrap().is_empty(),
-            "ended sessions are forgotten"
-        );
+        assert!(cgroup.sessions.lock().is_empty(), "ended sessions are forgotten");
     }
 }

@@ -6,13 +6,13 @@
 //!   with its facts. A runner's change goes to the daemon with every report until the facts confirm it.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use holdfast_health::status::Record;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use vip_agent_core::{Facts, Mandate, Role, UnixMs};
 
-use super::lock;
 use super::records::Records;
 use crate::clock;
 
@@ -37,7 +37,7 @@ struct State {
 impl ClusterView {
     /// Takes over the records in the daemon's latest facts.
     pub(crate) fn update_records(&self, facts: &Facts) {
-        let state = &mut *lock(&self.state);
+        let state = &mut *self.state.lock();
         if state.confirmed == facts.records && state.changed.is_empty() {
             return;
         }
@@ -81,17 +81,17 @@ impl ClusterView {
     }
 
     pub(crate) fn changed_records(&self) -> HashMap<String, String> {
-        lock(&self.state).changed.clone()
+        self.state.lock().changed.clone()
     }
 
     pub(super) fn records(&self) -> Records {
-        lock(&self.state).merged.clone()
+        self.state.lock().merged.clone()
     }
 
     /// Changes these records together, so that a report to the daemon has all of the changes or none. An empty value
     /// removes a record.
     pub(super) fn record_all(&self, changes: impl IntoIterator<Item = (String, String)>) {
-        let state = &mut *lock(&self.state);
+        let state = &mut *self.state.lock();
         state
             .changed
             .extend(changes.into_iter().filter(|(key, value)| state.merged.set(key, value)));

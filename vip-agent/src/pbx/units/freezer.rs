@@ -7,10 +7,10 @@
 //! (`docs/internals/adr/0038-hold.md`).
 
 use crate::error::{Error, Result};
+use parking_lot::{Mutex, MutexGuard};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Remembers the frozen cgroups, so that a thaw or a kill needs neither systemd nor Docker.
 #[derive(Default)]
@@ -43,7 +43,7 @@ fn is_set(cgroup: &Path) -> Option<bool> {
 
 impl Freezer {
     fn frozen(&self) -> MutexGuard<'_, Vec<PathBuf>> {
-        self.frozen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.frozen.lock()
     }
 
     pub(super) fn freeze(&self, cgroups: Vec<PathBuf>) -> Result<()> {

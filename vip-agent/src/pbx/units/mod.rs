@@ -32,10 +32,11 @@ mod version;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use holdfast_health::catalog::{Fault, Kind};
 use holdfast_proto::control::Calls;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -52,11 +53,6 @@ pub(crate) use systemd::{DropIns, Systemd, certbot};
 
 use kind::Reporter;
 use sandbox::Sandbox;
-
-/// Locks a mutex even if it is poisoned. No holder of a lock in this module can leave the value half changed.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 pub(crate) fn misconfigured(what: String, advice: impl Into<String>) -> Fault {
     Fault::alarm(Kind::UnitMisconfigured, what).advise(advice)
@@ -88,7 +84,7 @@ impl UnitContext {
 
     /// Returns the sandbox of the unit with this name. Must be called inside a runtime.
     fn sandbox(&self, unit: &str) -> Arc<Sandbox> {
-        let mut known = lock(&self.sandboxes);
+        let mut known = self.sandboxes.lock();
         known.get(unit).and_then(Weak::upgrade).unwrap_or_else(|| {
             let sandbox = Arc::new(Sandbox {
                 cgroup: cgroup::Cgroup::of_unit(&self.cgroup, unit),

@@ -5,10 +5,11 @@
 
 use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use holdfast_config::redact::scrub_patterns;
 use holdfast_system::escape::escape;
+use parking_lot::Mutex;
 use rustix::fs::{Mode, mkfifoat};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
@@ -88,7 +89,7 @@ impl Output {
 
     /// Returns the last line for status, without what has the form of a secret.
     pub(super) fn last_line(&self) -> Option<String> {
-        let last = self.last.lock().ok()?;
+        let last = self.last.lock();
         (!last.is_empty()).then(|| scrub_patterns(&last))
     }
 }
@@ -114,8 +115,5 @@ fn log_line(unit: &str, line: &str, last: &Mutex<String>) {
         return;
     }
     info!(unit, "{line}");
-    if let Ok(mut last) = last.lock() {
-        last.clear();
-        last.push_str(line);
-    }
+    line.clone_into(&mut last.lock());
 }

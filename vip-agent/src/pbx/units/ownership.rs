@@ -5,11 +5,12 @@
 //! that file aside.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_health::catalog::Fault;
+use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -106,7 +107,7 @@ impl Ownership {
         let reclaimer = self.reclaimer.clone();
         let task = spawn_blocking(move || {
             // At most one thread waits for a process that is stuck.
-            if let Ok(mut reclaimer) = reclaimer.try_lock() {
+            if let Some(mut reclaimer) = reclaimer.try_lock() {
                 work(&mut reclaimer, &cgroup);
             }
         });
@@ -124,7 +125,7 @@ impl Ownership {
 
     /// Reports a unit that used to run in its cgroup and was not recognised after a start by hand.
     pub(super) fn problem(&self, unit: &str) -> Option<Fault> {
-        (self.runs_outside() && self.reclaimer.try_lock().is_ok_and(|reclaimer| reclaimer.knows_processes())).then(|| {
+        (self.runs_outside() && self.reclaimer.try_lock().is_some_and(|reclaimer| reclaimer.knows_processes())).then(|| {
             misconfigured(
                 format!("unit {unit} runs outside its cgroup, so it cannot be frozen, and only its `stop` command can fence it"),
                 format!("It was probably started by hand. Run `holdfast pbx restart {unit}` when there are no calls."),

@@ -10,10 +10,10 @@ use std::fs;
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_system::safe_path::RootedPath;
+use parking_lot::Mutex;
 use rustix::fs::{OFlags, RenameFlags};
 use tracing::warn;
 use vip_agent_core::UnixMs;

@@ -3,14 +3,15 @@
 
 mod check_command;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_config::Unit;
 use holdfast_health::catalog::Fault;
 use holdfast_health::status::sameness::OpenFiles;
 use holdfast_system::processes::Process;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{info, warn};
 use vip_agent_core::{Calls, Observation, Outcome, ProbeCause, ProbeFailure, Seen, Verb};
@@ -20,7 +21,7 @@ use super::compose::Compose;
 use super::freezer::Freezer;
 use super::kind::{self, Reporter, Shared, UnitKind};
 use super::version::Phase;
-use super::{Environment, UnitContext, cgroup, lock, pid_files};
+use super::{Environment, UnitContext, cgroup, pid_files};
 use crate::error::{Error, Result};
 use crate::pbx::probes;
 use crate::pbx::software::Surveyed;
@@ -151,8 +152,8 @@ impl Runner {
 
     async fn start(&self) -> Result<()> {
         info!(unit = self.unit.name, "starting");
-        *lock(&self.last_call_count) = None;
-        *lock(&self.booting_since) = Some(Instant::now());
+        *self.last_call_count.lock() = None;
+        *self.booting_since.lock() = Some(Instant::now());
         let result = self.prepare_and_start().await;
         self.unit.ownership.set_start_failed(result.is_err());
         result
@@ -291,7 +292,7 @@ impl Runner {
         let before = ends.clone();
         self.asterisk.record_ends(scope, &mut ends).await;
         if *ends != before {
-            *lock(&self.booting_since) = Some(Instant::now());
+            *self.booting_since.lock() = Some(Instant::now());
         }
     }
 
@@ -313,7 +314,7 @@ impl Runner {
             .filter_map(|result| result.as_ref().err())
             .map(probes::cause_of);
         if !causes.any(|cause| cause == ProbeCause::Unit) {
-            *lock(&self.booting_since) = None;
+            *self.booting_since.lock() = None;
         }
         for result in results {
             observation.probes.push(result.map_err(|error| ProbeFailure {
@@ -331,7 +332,7 @@ impl Runner {
         match self.count_calls().await {
             Ok(count) => Calls::Counted(count),
             Err(failure) if failure.is_too_slow => Calls::TooSlow {
-                last: *lock(&self.last_call_count),
+                last: *self.last_call_count.lock(),
             },
             Err(_) => Calls::Unknown,
         }
@@ -341,7 +342,7 @@ impl Runner {
     /// timeout, because a unit may serve although a misconfigured probe never passes.
     fn is_booting(&self) -> bool {
         let timeout = self.unit.settings.get().start_timeout;
-        lock(&self.booting_since).is_some_and(|since| since.elapsed() < timeout)
+        self.booting_since.lock().is_some_and(|since| since.elapsed() < timeout)
     }
 
     pub(super) fn counts_calls(&self) -> bool {
@@ -369,7 +370,7 @@ impl Runner {
             Err(_) => Err("could not be run".to_owned()),
         };
         if !is_too_slow {
-            *lock(&self.last_call_count) = count.as_ref().ok().copied();
+            *self.last_call_count.lock() = count.as_ref().ok().copied();
         }
         count.map_err(|what| CountFailure {
             why: format!("the calls_command of unit {} {what}", self.unit.name),

@@ -16,14 +16,15 @@
 //! *permit* is what a systemd service needs in order to start (see `systemd/permit.rs`).
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use holdfast_config::{Unit, UnitControl};
 use holdfast_health::catalog::{Fault, Kind};
 use holdfast_health::status::Record;
 use holdfast_proto::control::DataVersion;
+use parking_lot::Mutex;
 
-use super::{ClusterView, Environment, lock, misconfigured};
+use super::{ClusterView, Environment, misconfigured};
 use crate::error::{Error, Result};
 use crate::pbx::probes::output_of;
 use crate::pbx::software::Surveyed;
@@ -117,7 +118,7 @@ impl Version {
             .clone()
             .with("HOLDFAST_DATA_VERSION", self.recorded(&unit.name));
         let outcome = installed(unit, &environment).await;
-        let mut last = lock(&self.last_read);
+        let mut last = self.last_read.lock();
         match outcome {
             Err(Error::CommandSlow { .. }) if last.is_some() => Ok(last.clone().map(Reading::outdated)),
             outcome => outcome.inspect(|version| last.clone_from(version)),
@@ -151,7 +152,7 @@ impl Version {
 
     /// Applies the rules to a reading, and updates the records. Only the active node changes anything.
     fn apply_rules(&self, unit: &str, Reading { installed, data }: &Reading, phase: Phase) -> Option<Change> {
-        let mut matched = lock(&self.matched);
+        let mut matched = self.matched.lock();
         let recorded = self.recorded(unit);
         if !self.cluster.mandate().is_active {
             matched.clear();
@@ -214,7 +215,7 @@ impl Version {
         match decide(
             &recorded,
             &installed,
-            &lock(&self.matched),
+            &self.matched.lock(),
             is_upgrading,
             Phase::Starting,
         ) {

@@ -1,6 +1,5 @@
 //! Installs the configuration on which the cluster has decided, even if the node that coordinated the change is gone.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use holdfast_config::edit::Replacement;
@@ -8,10 +7,10 @@ use holdfast_config::{ConfigError, edit, text};
 use holdfast_replicator::register::configuration::{self, Decision};
 use holdfast_storage::error::chain;
 use holdfast_system::escape;
+use parking_lot::Mutex;
 use tonic::Status;
 
 use super::ParticipantService;
-use crate::sync::lock;
 
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
@@ -26,7 +25,7 @@ pub(super) struct State {
 impl ParticipantService {
     /// Returns why the last decision is not installed.
     pub(crate) fn fault(&self) -> Option<String> {
-        lock(&self.installs.fault).clone()
+        self.installs.fault.lock().clone()
     }
 
     pub(crate) async fn follow_decisions(self) {
@@ -67,7 +66,7 @@ impl ParticipantService {
             Ok(backup)
         };
         let installed = self.blocking(install).await;
-        *lock(&self.installs.fault) = installed.as_ref().err().map(|why| why.message().to_owned());
+        *self.installs.fault.lock() = installed.as_ref().err().map(|why| why.message().to_owned());
         if let Some(backup) = installed?.into_inner() {
             configuration::mark_installed(&*self.register, id);
             self.agent.request_reload();

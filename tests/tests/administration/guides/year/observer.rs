@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_tests::clock::{Deadline, pause};
 use holdfast_tests::machines::Machine;
 use holdfast_tests::phones::{Account, Network, PbxCall, Phone};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::super::{VIP, certificates};
 use super::site::Site;
@@ -85,7 +86,7 @@ impl<'a> Observer<'a> {
     }
 
     pub(super) fn timeline(&self) -> MutexGuard<'_, Timeline> {
-        self.timeline.lock().unwrap()
+        self.timeline.lock()
     }
 
     /// Makes one call and records it if it is answered. The dialplan answers only after it has written a recording and
@@ -165,7 +166,7 @@ impl<'a> Observer<'a> {
 
     /// Calls a phone that has registered before the round.
     pub(super) fn call_in(&self) -> Result<()> {
-        let (caller, mut callee) = (register(&self.network, "101")?, self.callee.lock().unwrap());
+        let (caller, mut callee) = (register(&self.network, "101")?, self.callee.lock());
         let phone = &*callee.0;
         std::thread::scope(|scope| {
             let answered = scope.spawn(|| PbxCall::answer(&self.network, phone));

@@ -2,12 +2,13 @@
 //! checks the four rules in docs/internals/testing.md.
 
 use std::collections::BTreeMap;
-use std::sync::{RwLock, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_tests::clock::{Deadline, pause, wait_for};
 use holdfast_tests::machines::Machine;
+use parking_lot::RwLock;
 use serde_json::Value;
 
 use super::observer::Observer;
@@ -35,7 +36,7 @@ pub(super) fn play(site: &Site, observer: &Observer<'_>, round: &[Draw<'_>], bro
     });
     let (release, (sender, receiver)) = (RwLock::new(()), mpsc::channel());
     let checks = std::thread::scope(|scope| {
-        let held = release.write().unwrap();
+        let held = release.write();
         let threads = Vec::from_iter(round.iter().map(|draw| {
             let (node, sender, release) = (nodes[draw.role], sender.clone(), &release);
             scope.spawn(move || {

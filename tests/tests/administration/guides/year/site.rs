@@ -3,13 +3,13 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Mutex;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
 use holdfast_tests::clock::{now, wait_for};
 use holdfast_tests::machines::{Machine, Machines};
 use holdfast_tests::process::run_ok;
+use parking_lot::Mutex;
 
 use super::super::certificates::{self, Authority};
 use super::super::{ADDRESSES, PATIENCE, QUICK_SETUP, VIP, asterisk, blocks, install, set_up, sh, write};
@@ -80,11 +80,11 @@ impl Site {
     pub(super) fn log(&self, line: &str) {
         let line = format!("{:7.1} {line}", self.time());
         eprintln!("{line}");
-        self.commands.lock().unwrap().push(line);
+        self.commands.lock().push(line);
     }
 
     pub(super) fn take_commands(&self) -> String {
-        std::mem::take(&mut *self.commands.lock().unwrap()).join("\n")
+        std::mem::take(&mut *self.commands.lock()).join("\n")
     }
 
     pub(super) fn active(&self) -> Result<&Machine> {

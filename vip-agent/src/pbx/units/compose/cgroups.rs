@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use rustix::process::Pid;
 use walkdir::WalkDir;
 
 use super::calls::Processes;
 use super::container::Container;
 use super::process;
-use crate::pbx::units::{cgroup, lock};
+use crate::pbx::units::cgroup;
 
 /// Docker uses this hierarchy on a machine without cgroup v2.
 const CGROUP_V1: &str = "/sys/fs/cgroup/pids";
@@ -48,7 +48,9 @@ impl Cgroups {
     }
 
     pub(super) fn retain(&self, containers: &[Container]) {
-        lock(&self.0).retain(|id, _| containers.iter().any(|container| container.id == *id));
+        self.0
+            .lock()
+            .retain(|id, _| containers.iter().any(|container| container.id == *id));
     }
 
     fn populated(&self, containers: &[String]) -> Vec<PathBuf> {
@@ -60,7 +62,7 @@ impl Cgroups {
     /// Returns the cgroups of these containers, by id. The hierarchy is searched only for those that are not at their
     /// last known path. Docker names a container's cgroup after its id, with either cgroup driver.
     fn find(&self, mut wanted: Vec<&String>) -> BTreeMap<String, PathBuf> {
-        let mut found = lock(&self.0).clone();
+        let mut found = self.0.lock().clone();
         found.retain(|id, _| wanted.contains(&id));
         wanted.retain(|id| !found.get(*id).is_some_and(|known| known.exists()));
         if wanted.is_empty() {
@@ -82,7 +84,7 @@ impl Cgroups {
                 found.insert(id.clone(), directory.path().to_owned());
             }
         }
-        lock(&self.0).extend(found.clone());
+        self.0.lock().extend(found.clone());
         found
     }
 }

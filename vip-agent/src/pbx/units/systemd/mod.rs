@@ -29,7 +29,7 @@ pub(crate) use self::drop_ins::{Conditions, DropIns};
 pub use self::permit::before_start;
 pub(super) use self::service::Service;
 use self::signals::Listener;
-use super::{cgroup, lock, packages};
+use super::{cgroup, packages};
 use crate::error::{Error, Result};
 
 const SYSTEMD: &str = "org.freedesktop.systemd1";
@@ -124,7 +124,7 @@ impl Requests<'_> {
         loop {
             // This cannot fail, because the sender is static.
             let _ = self.changes.changed().await;
-            let path = lock(&self.systemd.known_path).clone();
+            let path = self.systemd.known_path.lock().clone();
             let now = signals::with_history(&path, |history| StartsAndStop {
                 starts: history.starts,
                 stopped_by: history.stopped_by(),
@@ -162,11 +162,11 @@ pub(crate) struct Systemd {
     unit: String,
     pub(super) permit: permit::Permit,
     /// The cgroup in which the service was last seen, for a kill while systemd does not answer.
-    known_cgroup: std::sync::Mutex<Option<std::path::PathBuf>>,
+    known_cgroup: parking_lot::Mutex<Option<std::path::PathBuf>>,
     /// The path of the unit's object, once its signals are followed.
-    known_path: std::sync::Mutex<String>,
+    known_path: parking_lot::Mutex<String>,
     /// The last answer of `is_rejected`.
-    known_rejection: std::sync::Mutex<Option<bool>>,
+    known_rejection: parking_lot::Mutex<Option<bool>>,
 }
 
 impl Systemd {
@@ -174,9 +174,9 @@ impl Systemd {
         Self {
             unit: unit.to_owned(),
             permit: permit::Permit::of(unit),
-            known_cgroup: std::sync::Mutex::default(),
-            known_path: std::sync::Mutex::default(),
-            known_rejection: std::sync::Mutex::default(),
+            known_cgroup: parking_lot::Mutex::default(),
+            known_path: parking_lot::Mutex::default(),
+            known_rejection: parking_lot::Mutex::default(),
         }
     }
 
@@ -278,7 +278,7 @@ impl Systemd {
     /// Makes sure that the unit's signals are followed, and returns its object's path.
     async fn watch(&self) -> Result<String> {
         let path = self.path().await?.to_string();
-        lock(&self.known_path).clone_from(&path);
+        self.known_path.lock().clone_from(&path);
         if signals::begin_history(&path) {
             // A unit that is no service lacks this property.
             let restart_count = self.property("Service", "NRestarts").await.ok();
@@ -313,13 +313,13 @@ impl Systemd {
 
     /// Returns true if the last signal has shown the service in any other state than up.
     pub(super) fn is_known_down(&self) -> bool {
-        let path = lock(&self.known_path);
+        let path = self.known_path.lock();
         signals::with_history(&path, |history| history.is_known() && !history.is_up()).unwrap_or(false)
     }
 
     /// Returns the crashes and exits that nobody has requested, as far as their signals have been processed.
     pub(super) fn take_ends(&self) -> Vec<End> {
-        signals::with_history(&lock(&self.known_path), History::take_ends).unwrap_or_default()
+        signals::with_history(&self.known_path.lock(), History::take_ends).unwrap_or_default()
     }
 
     /// Notes that the present job is a start that will be skipped. It would otherwise look like a stop.
@@ -357,9 +357,10 @@ impl Systemd {
     /// Sends SIGKILL to all processes of the unit. Then it requests a stop, so that the unit stays down whatever its
     /// `Restart=` says.
     pub(crate) async fn kill(&self) -> Result<()> {
-        signals::with_history(&lock(&self.known_path), History::expect_kill);
+        signals::with_history(&self.known_path.lock(), History::expect_kill);
         // Kill the cgroup directly first, because systemd may not answer.
-        lock(&self.known_cgroup)
+        self.known_cgroup
+            .lock()
             .iter()
             .for_each(|directory| cgroup::kill_all(directory));
         let killed = self.manager("KillUnit", &(&self.unit, "all", libc::SIGKILL)).await;
@@ -378,7 +379,7 @@ impl Systemd {
     /// Returns true if the service has run, and was stopped instead of having failed. systemd is not asked while the
     /// signals show that the service is up.
     pub(super) async fn is_stopped_on_purpose(&self) -> bool {
-        if signals::with_history(&lock(&self.known_path), |history| history.is_up()) == Some(true) {
+        if signals::with_history(&self.known_path.lock(), |history| history.is_up()) == Some(true) {
             return false;
         }
         let asked = async {
@@ -406,16 +407,17 @@ impl Systemd {
 
     /// Returns true if the kernel shows that the service has ended.
     pub(super) fn has_exited(&self) -> bool {
-        lock(&self.known_cgroup)
+        self.known_cgroup
+            .lock()
             .as_ref()
             .is_some_and(|directory| cgroup::members_below(directory).is_empty())
     }
 
     /// Notes the cgroup of a service that is up, unless it is known.
     pub(super) async fn remember_cgroup(&self) {
-        if lock(&self.known_cgroup).is_none() {
+        if self.known_cgroup.lock().is_none() {
             let found = self.cgroup().await.unwrap_or_default();
-            *lock(&self.known_cgroup) = found;
+            *self.known_cgroup.lock() = found;
         }
     }
 
@@ -451,7 +453,7 @@ impl Systemd {
 
     /// Returns true if this answer, or else the last one, shows a rejection.
     fn rejection_from(&self, answer: Result<String>) -> Result<bool> {
-        let mut known = lock(&self.known_rejection);
+        let mut known = self.known_rejection.lock();
         match answer {
             Ok(state) => Ok(*known.insert(matches!(state.as_str(), "bad-setting" | "error"))),
             Err(error) => known.ok_or(error),

@@ -11,14 +11,12 @@ use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::Duration;
 use std::{fs, thread};
 
 use holdfast_system::systemctl;
+use parking_lot::Mutex;
 use tokio::net::UnixListener;
-
-use crate::pbx::units::lock;
 
 /// The directory of the permits and sockets. Like the services' names, it is the same for all agents on a machine. It
 /// is empty after a boot.
@@ -51,7 +49,7 @@ impl Permit {
     /// Grants or withdraws the permit. `is_granted` is called under a lock, so that an earlier decision never
     /// overwrites a later one.
     pub(crate) fn set(&self, is_granted: impl FnOnce() -> bool) -> io::Result<()> {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         match (is_granted(), self.file.exists()) {
             (true, false) => create_directory().and_then(|()| fs::write(&self.file, "")),
             (false, true) => remove(&self.file),

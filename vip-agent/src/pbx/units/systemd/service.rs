@@ -13,7 +13,6 @@ use super::{Systemd, freepbx, journal};
 use crate::error::{Error, Result};
 use crate::pbx::units::asterisk::Scope;
 use crate::pbx::units::kind::{Reporter, Shared, UnitKind};
-use crate::pbx::units::lock;
 use crate::pbx::units::version::Phase;
 
 pub(in crate::pbx::units) struct Service {
@@ -156,7 +155,7 @@ impl UnitKind for Service {
         if self.systemd.unit == freepbx::SERVICE {
             return Some(Scope::Machine);
         }
-        lock(&self.systemd.known_cgroup).clone().map(Scope::Cgroup)
+        self.systemd.known_cgroup.lock().clone().map(Scope::Cgroup)
     }
 
     /// Grants the permit (see `permit`). A restart that ignores dependencies does not ask for one, so a service that

@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroUsize;
-use std::sync::{LazyLock, Mutex};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use vip_agent_core::BootMs;
 use vip_agent_core::systemd::{Asker, History, ServiceResult};
@@ -15,7 +16,7 @@ use zbus::{Connection, MatchRule, Message, MessageStream, OwnedObjectPath, Owned
 
 use super::{MANAGER, SYSTEMD};
 use crate::clock;
-use crate::pbx::units::{lock, packages};
+use crate::pbx::units::packages;
 
 /// The queue for signals is long, because a reload makes systemd announce every unit.
 const QUEUED_MAX: Option<NonZeroUsize> = NonZeroUsize::new(4096);
@@ -33,17 +34,19 @@ static LAST_TARGET_JOB: Mutex<Option<BootMs>> = Mutex::new(None);
 const TARGET_STARTS_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) fn is_target_changing() -> bool {
-    lock(&LAST_TARGET_JOB).is_some_and(|at| clock::now().boot.since(at) < TARGET_STARTS_WITHIN)
+    LAST_TARGET_JOB
+        .lock()
+        .is_some_and(|at| clock::now().boot.since(at) < TARGET_STARTS_WITHIN)
 }
 
 /// Begins to keep a history for this unit, unless there is one. Returns true if the unit's state has yet to be read.
 pub(super) fn begin_history(path: &str) -> bool {
-    !lock(&HISTORIES).entry(path.to_owned()).or_default().is_known()
+    !HISTORIES.lock().entry(path.to_owned()).or_default().is_known()
 }
 
 /// Calls `work` with the unit's history, or returns `None` if the unit is not watched.
 pub(super) fn with_history<T>(path: &str, work: impl FnOnce(&mut History) -> T) -> Option<T> {
-    lock(&HISTORIES).get_mut(path).map(work)
+    HISTORIES.lock().get_mut(path).map(work)
 }
 
 /// The signals of one connection are followed for as long as this exists.
@@ -60,7 +63,7 @@ impl Listener {
         let mut signals = MessageStream::for_match_rule(rule, bus, QUEUED_MAX).await?;
         let (listener, mut waiting) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
         // Signals may have been missed since the previous connection ended.
-        lock(&HISTORIES).values_mut().for_each(History::interrupt);
+        HISTORIES.lock().values_mut().for_each(History::interrupt);
         // Signals come first, so a caller of `catch_up` is answered only when no signal is left.
         tokio::spawn(async move {
             loop {
@@ -113,7 +116,7 @@ async fn handle_signal(signal: &Message) -> Option<()> {
         "JobNew" => {
             let (id, _, unit): (u32, OwnedObjectPath, String) = body.deserialize().ok()?;
             if unit.ends_with(".target") {
-                *lock(&LAST_TARGET_JOB) = Some(clock::now().boot);
+                *LAST_TARGET_JOB.lock() = Some(clock::now().boot);
             }
             with_history(&path_of(&unit), |_| ())?;
             let asker = match packages::is_configuring().await {

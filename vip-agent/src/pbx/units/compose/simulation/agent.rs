@@ -2,9 +2,10 @@
 //! ones.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use holdfast_config::{Unit, UnitControl};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use vip_agent_core::{Check, Core, Duty, Event, Outcome, Policy, Seen, Verb};
@@ -17,7 +18,7 @@ use crate::pbx::units::compose::driver::Driver;
 use crate::pbx::units::compose::engine::Engine;
 use crate::pbx::units::compose::host::Host as _;
 use crate::pbx::units::compose::{Compose, Mode};
-use crate::pbx::units::{Binds, ClusterView, UnitContext, lock};
+use crate::pbx::units::{Binds, ClusterView, UnitContext};
 
 /// A running agent. Dropping it simulates a crash.
 pub(super) struct Agent {
@@ -88,7 +89,7 @@ impl Agent {
         let mut changes = this.cluster.version_changes();
         this.tasks.spawn(async move {
             loop {
-                *lock(&surveyed) = compose.survey().await;
+                *surveyed.lock() = compose.survey().await;
                 tokio::select! { biased; _ = changes.changed() => {}, () = docker.sleep(5000) => {} }
             }
         });
@@ -139,7 +140,7 @@ impl Agent {
 
     /// Returns true if `holdfast status` would show that this node could take over.
     pub(super) fn could_take_over(&self) -> bool {
-        let surveyed = lock(&self.surveyed);
+        let surveyed = self.surveyed.lock();
         let faults = self.core.faults(self.machine.now());
         faults
             .iter()

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use holdfast_fake_docker::{Clock, Container, Docker, Refusal, sleep_until};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use vip_agent_core::{BootMs, Now, UnixMs};
 
@@ -14,7 +15,6 @@ use crate::pbx::units::compose::calls::{Answer, Call, Failure, Files, Processes,
 use crate::pbx::units::compose::host::Host;
 use crate::pbx::units::compose::owner::{Handover, Settings};
 use crate::pbx::units::compose::project::Project;
-use crate::pbx::units::lock;
 
 pub(super) const FILE: &str = "/opt/pbx/main.yml";
 /// In the order of their start. The last one is not critical.
@@ -138,12 +138,12 @@ impl Host for Machine {
     }
 
     fn inherited(&self) -> Handover {
-        lock(&self.handover).clone()
+        self.handover.lock().clone()
     }
 
     fn hand_over(&self, handover: &Handover) {
         self.docker.state().traffic += 1;
-        lock(&self.handover).clone_from(handover);
+        self.handover.lock().clone_from(handover);
     }
 
     fn call(self: Arc<Self>, call: Call, _: Arc<Settings>) -> BoxFuture<'static, Result<Answer, Failure>> {
@@ -152,7 +152,7 @@ impl Host for Machine {
                 Call::IsShuttingDown => Answer::Flag(Some(false)),
                 Call::ReadFiles => Answer::Files(Files {
                     paths: vec![FILE.into()],
-                    digest: lock(&self.file).clone(),
+                    digest: self.file.lock().clone(),
                     ..Files::default()
                 }),
                 Call::Resolve(_) => {

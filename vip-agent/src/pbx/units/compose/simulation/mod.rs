@@ -31,7 +31,6 @@ use self::agent::Agent;
 use self::machine::SERVICES;
 use self::vendor::{HALF_CONVERTED, RESTART, STOP, Step, UPGRADE};
 use self::world::{GRACE_MS, LEASE_MS, World};
-use crate::pbx::units::lock;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Disruption {
@@ -120,9 +119,9 @@ impl World {
                 .await
                 .unwrap();
             self.pass(6000).await;
-            let version = lock(&self.data).version.replace(HALF_CONVERTED, "1");
-            lock(&self.data).version.clone_from(&version);
-            let offered = lock(&self.agent(self.active).surveyed).versions.clone();
+            let version = self.data.lock().version.replace(HALF_CONVERTED, "1");
+            self.data.lock().version.clone_from(&version);
+            let offered = self.agent(self.active).surveyed.lock().versions.clone();
             self.record(
                 offered
                     .into_iter()
@@ -253,7 +252,7 @@ async fn upgrades_leave_the_previous_copy_and_an_old_file_is_reported() {
     };
     assert_eq!([images(0), images(1)], ["db 1 2 3 4 5", "db 1 2 4 5"]);
     let advice = |world: &World| {
-        let problems = &lock(&world.agent(1).surveyed).problems;
+        let problems = &world.agent(1).surveyed.lock().problems;
         Some(
             problems
                 .iter()
@@ -265,7 +264,7 @@ async fn upgrades_leave_the_previous_copy_and_an_old_file_is_reported() {
     };
     assert!(advice(&world).unwrap().contains("`holdfast pbx sync --force` on n0"));
     for (file, is_outdated) in [("1, edited", true), ("5", false), ("5, edited", false), ("4", true)] {
-        *lock(&world.nodes[1].machine.file) = file.into();
+        *world.nodes[1].machine.file.lock() = file.into();
         world.pass(6000).await;
         assert_eq!(advice(&world).is_some(), is_outdated, "{file}");
     }

@@ -7,7 +7,6 @@ use super::machine::SERVICES;
 use super::play_seeds;
 use super::vendor::{Step, UPGRADE};
 use super::world::World;
-use crate::pbx::units::lock;
 
 impl World {
     async fn stopped(seed: u64) -> Self {
@@ -38,7 +37,7 @@ fn an_upgrade_of_a_stopped_pbx_is_recorded_and_leaves_it_stopped() {
         world.set_faults(faults);
         let has_succeeded = world.run_script("2", UPGRADE).await;
         world.set_faults(Faults::None);
-        assert_eq!(lock(&world.data).version, "2", "the converter was ended");
+        assert_eq!(world.data.lock().version, "2", "the converter was ended");
         assert!(world.pass_until(15_000, World::is_idle).await, "the PBX keeps running");
         world.pass(10_000).await;
         assert!(world.is_idle());
@@ -52,7 +51,7 @@ fn an_upgrade_of_a_stopped_pbx_is_recorded_and_leaves_it_stopped() {
         assert!(has_succeeded, "the script has failed");
         world.start_pbx();
         assert!(world.pass_until(20_000, World::serves).await);
-        assert_eq!(lock(&world.data).version, "2");
+        assert_eq!(world.data.lock().version, "2");
     });
 }
 
@@ -91,12 +90,12 @@ async fn a_node_without_the_new_image_has_no_old_container_and_ends_one_that_is_
     world.run_script("1", &[Step::Up]).await;
     world.pass(6000).await;
     assert!(!world.runs(SERVICES[1]));
-    let problems = lock(&world.agent(1).surveyed).problems.clone();
+    let problems = world.agent(1).surveyed.lock().problems.clone();
     assert!(problems.iter().any(|problem| problem.kind == Kind::VersionDiffers));
 
     world.nodes[1].gets_no_images = false;
     world.operate().await;
-    assert_eq!(lock(&world.data).version, "2");
+    assert_eq!(world.data.lock().version, "2");
 }
 
 #[tokio::test]
@@ -111,7 +110,7 @@ async fn an_image_that_docker_describes_as_empty_counts_as_missing_and_hides_no_
     }
     world.pass(11_000).await;
     assert!(!world.agent(1).could_take_over());
-    let images = lock(&world.agent(1).surveyed).images.clone();
+    let images = world.agent(1).surveyed.lock().images.clone();
     assert!(images.iter().any(|image| image.name == "pbx:22" && image.id.is_empty()));
 
     world.nodes[1].gets_no_images = false;

@@ -1,12 +1,12 @@
 //! The vendor's script, which knows nothing of Holdfast. An error ends it, and nothing is restored.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use holdfast_fake_docker::Refusal;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::machine::{FILE, Machine, SERVICES};
-use crate::pbx::units::lock;
 
 const INIT_FILE: &str = "/opt/pbx/init.yml";
 const INIT_SERVICES: [&str; 2] = ["database", "initdt"];
@@ -72,7 +72,7 @@ impl Vendor {
                 Step::Convert => self.convert().await?,
                 Step::EndConversion => self.stop(&INIT_SERVICES, true).await?,
                 Step::Up => {
-                    lock(&self.machine.file).clone_from(&self.release);
+                    self.machine.file.lock().clone_from(&self.release);
                     self.up(FILE, &SERVICES).await?;
                 }
             }
@@ -138,7 +138,7 @@ impl Vendor {
                 .filter(|container| container.has_processes)
                 .ok_or(Refusal::Failed)?
                 .is_frozen;
-            left -= u64::from(!is_frozen && !state.is_paused() && lock(&self.data).writer == Some(self.node));
+            left -= u64::from(!is_frozen && !state.is_paused() && self.data.lock().writer == Some(self.node));
         }
         Ok(())
     }
@@ -152,7 +152,7 @@ impl Vendor {
             .emit(name, "exec_start: convert", &[("execID", "vendor")]);
         for version in [HALF_CONVERTED, &self.release] {
             self.work(name, 700).await?;
-            version.clone_into(&mut lock(&self.data).version);
+            version.clone_into(&mut self.data.lock().version);
         }
         docker
             .state()

@@ -1,12 +1,13 @@
 //! Two simulated servers, a model of their daemons, and the rules that must hold at every moment.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use holdfast_fake_docker::Docker;
 use holdfast_health::catalog::{Finding, Kind};
 use holdfast_proto::control::{LeaseFacts, Role};
 use holdfast_system::docker::{COPY_REPOSITORY, ImageContent};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use vip_agent_core::{BootMs, Event, Facts, role_report};
 
@@ -14,7 +15,6 @@ use super::agent::Agent;
 use super::machine::{Machine, SERVICES};
 use super::vendor::{Data, Vendor};
 use crate::pbx::units::compose::host::Host as _;
-use crate::pbx::units::lock;
 
 const TICK_MS: u64 = 50;
 pub(super) const LEASE_MS: u64 = 1000;
@@ -127,7 +127,7 @@ impl World {
         println!("{now} n{}: {role:?}", self.active);
         node.term = if node.role == Role::Standby { now } else { node.term };
         (node.role, node.deadline) = (role, fenced_in_ms.map(|ms| (now + ms, Vec::new())));
-        lock(&self.data).writer = (role == Role::Active).then_some(self.active);
+        self.data.lock().writer = (role == Role::Active).then_some(self.active);
     }
 
     pub(super) fn fail_over(&mut self) {
@@ -169,7 +169,7 @@ impl World {
     /// Returns true if the active node runs every service, and with the data's version.
     pub(super) fn serves(&self) -> bool {
         let mut state = self.nodes[self.active].machine.docker.state();
-        let data = lock(&self.data);
+        let data = self.data.lock();
         SERVICES.iter().all(|name| {
             state.container(name).is_ok_and(|container| {
                 container.has_processes
@@ -276,7 +276,10 @@ impl World {
             .digest()
         };
         let [mut own, peer] = [number, 1 - number].map(|node| self.nodes[node].machine.docker.state());
-        for lacking in lock(&self.agent(number).surveyed)
+        for lacking in self
+            .agent(number)
+            .surveyed
+            .lock()
             .images
             .iter()
             .filter(|image| image.id.is_empty())
@@ -311,7 +314,7 @@ impl World {
         for (asked_ms, started) in state.requested_starts.drain(..) {
             let name = &started.name;
             let software = &*started.image.version;
-            let data = &lock(&self.data).version;
+            let data = &self.data.lock().version;
             println!("{now} n{number}: starts {name} {software}");
             assert!(
                 ["db", data].contains(&software),
