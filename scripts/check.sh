@@ -43,7 +43,7 @@ cargo clippy --locked --workspace --all-targets -- "${level[@]}"
 echo "check: the oldest supported Rust can build the locked dependencies"
 scripts/check-rust-version.sh
 
-# `make kernel` and the builds of other commits run programs outside the tree that they were compiled in.
+# `make soak STEPS=kernel` and the builds of other commits run programs outside the tree that they were compiled in.
 echo "check: no program has the checkout's path compiled in"
 if grep --recursive --line-number --include='*.rs' --exclude-dir=target --fixed-strings 'env!("CARGO_MANIFEST_DIR")' .; then
     echo "check: use a path relative to the package's directory, in which tests run" >&2

@@ -11,7 +11,7 @@ scope=${1:-gate}
 case $scope in
 gate | ci | all)
     export HOLDFAST_PROFILE=dev
-    # The properties begin from one seed, so that a run can be repeated. `make properties` takes other seeds.
+    # The properties begin from one seed, so that a run can be repeated. `make soak STEPS=properties` takes other seeds.
     export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
     ;;
 soak) ;;

@@ -7,7 +7,7 @@ use holdfast_simulation::{
     ENUMERATED, Options, Outcome, SCENARIOS, run, run_actions, run_history, run_scenario, shrink,
 };
 
-/// For each mutation, a run that finds it. `make mutations` fails if one of these runs no longer does.
+/// For each mutation, a run that finds it. `make soak STEPS=mutations` fails if one of these runs no longer does.
 const FINDING_RUNS: &str = include_str!("../../mutations/seeds.txt");
 
 fn outcome_of(seed: u64) -> Outcome {
@@ -184,7 +184,7 @@ fn a_standby_accepts_the_earlier_store_to_which_its_leader_replicates() {
     assert_history_holds(&run_actions(&options, "idle: replace 3, swap 2!, revert-others 2").unwrap());
 }
 
-/// `make histories` plays all enumerated sequences.
+/// `make soak STEPS=histories` plays all enumerated sequences.
 #[test]
 #[ignore = "a larger sample, for CI"]
 fn a_sample_of_an_operator_s_actions_ends_well() {

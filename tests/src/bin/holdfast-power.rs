@@ -1,5 +1,5 @@
-//! `holdfast-power`, the program behind `make power`. It creates its own lab and removes it afterwards, also after an
-//! error or an interrupt.
+//! `holdfast-power`, the program behind `make soak STEPS=power`. It creates its own lab and removes it afterwards, also
+//! after an error or an interrupt.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

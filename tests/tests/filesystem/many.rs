@@ -1,5 +1,5 @@
-//! A small version of `make many`. It opens many files at once, checks the daemons' memory use, and then runs a
-//! failover and a check.
+//! A small version of `make soak STEPS=many`. It opens many files at once, checks the daemons' memory use, and then
+//! runs a failover and a check.
 
 use std::process::Command;
 

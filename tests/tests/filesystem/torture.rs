@@ -1,5 +1,5 @@
 //! Compares random operations with a model: on a local file system, which tests the model itself, and on a cluster with
-//! injected faults. `make torture` is a longer run.
+//! injected faults. `make soak STEPS=torture` is a longer run.
 
 use std::path::PathBuf;
 

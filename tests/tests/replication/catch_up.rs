@@ -1,5 +1,5 @@
-//! A standby that catches up from the log reports its progress. `make catch-up` measures the speed and the effect on
-//! the other nodes.
+//! A standby that catches up from the log reports its progress. `make soak STEPS=catch-up` measures the speed and the
+//! effect on the other nodes.
 
 use crate::common::disks::Disks;
 use crate::common::{PATIENCE, assert_same, lab, ready, wait_logged, wait_status, write_synced};

@@ -1,5 +1,5 @@
 //! Simulates power cuts: once of all three machines with every class in use, and repeatedly of one, two or all three
-//! under load. The latter uses `holdfast_tests::power`, and `make power` runs more such cuts.
+//! under load. The latter uses `holdfast_tests::power`, and `make soak STEPS=power` runs more such cuts.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

@@ -171,7 +171,8 @@ fn a_growing_file_is_read_from_a_disk_with_4_kib_sectors() {
     assert_same(&lab);
 }
 
-/// `make kernel` runs this on Linux 6.1, whose ext4 ignores a hole that is punched beyond 4 TiB of a backing file.
+/// `make soak STEPS=kernel` runs this on Linux 6.1, whose ext4 ignores a hole that is punched beyond 4 TiB of a backing
+/// file.
 #[test]
 fn a_hole_beyond_4_tib_leaves_no_old_data() {
     const FAR: u64 = 5 << 40;

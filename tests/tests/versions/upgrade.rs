@@ -1,4 +1,4 @@
-//! A rolling upgrade from the binaries of an earlier commit, which `make upgrade-test` builds.
+//! A rolling upgrade from the binaries of an earlier commit, which `make soak STEPS=upgrade` builds.
 
 mod site;
 
@@ -91,7 +91,7 @@ fn fail_over(lab: &Lab, node: &Node, workload: &Workload) {
 #[test]
 fn a_rolling_upgrade_with_failovers_keeps_everything_that_was_acknowledged() {
     let Some(old) = std::env::var_os("HOLDFAST_UPGRADE_FROM").map(PathBuf::from) else {
-        return skip("the upgrade needs an earlier release (`make upgrade-test FROM=COMMIT`)");
+        return skip("the upgrade needs an earlier release (`make soak STEPS=upgrade RELEASE=COMMIT`)");
     };
     let new = find_binaries(None).unwrap();
     let lab = old_lab(&old);
@@ -134,7 +134,7 @@ fn running_pbx(nodes: &[Node]) -> Vec<&str> {
 #[test]
 fn a_stop_of_the_pbx_holds_through_a_failover_to_the_other_release() {
     let Some(old) = std::env::var_os("HOLDFAST_UPGRADE_FROM").map(PathBuf::from) else {
-        return skip("the upgrade needs an earlier release (`make upgrade-test FROM=COMMIT`)");
+        return skip("the upgrade needs an earlier release (`make soak STEPS=upgrade RELEASE=COMMIT`)");
     };
     if run_ok(Command::new(old.join("holdfast")).args(["why", "--help"]), PATIENCE).is_err() {
         return skip("this test needs release 0.3.0 or later");
@@ -176,7 +176,7 @@ fn a_stop_of_the_pbx_holds_through_a_failover_to_the_other_release() {
 #[test]
 fn each_release_resyncs_an_empty_node_of_the_other() {
     let Some(old) = std::env::var_os("HOLDFAST_UPGRADE_FROM").map(PathBuf::from) else {
-        return skip("the upgrade needs an earlier release (`make upgrade-test FROM=COMMIT`)");
+        return skip("the upgrade needs an earlier release (`make soak STEPS=upgrade RELEASE=COMMIT`)");
     };
     let lab = old_lab(&old);
     let workload = Workload::start(&lab);
@@ -197,7 +197,7 @@ fn each_release_resyncs_an_empty_node_of_the_other() {
 #[test]
 fn a_store_that_was_left_serving_alone_opens_whole_and_takes_its_peers_back() {
     let Some(old) = std::env::var_os("HOLDFAST_UPGRADE_FROM").map(PathBuf::from) else {
-        return skip("the upgrade needs an earlier release (`make upgrade-test FROM=COMMIT`)");
+        return skip("the upgrade needs an earlier release (`make soak STEPS=upgrade RELEASE=COMMIT`)");
     };
     let help = run_ok(Command::new(old.join("holdfast")).args(["recover", "--help"]), PATIENCE).unwrap();
     if !help.contains("--alone") {

@@ -6,7 +6,7 @@ use super::ordinary::wait_ok;
 use super::*;
 use crate::common::skip::skip;
 
-const NEEDS_RELEASE: &str = "this test needs release 0.4.0 (`make upgrade-test FROM=8ca0bc72`)";
+const NEEDS_RELEASE: &str = "this test needs release 0.4.0 (`make soak STEPS=upgrade RELEASE=8ca0bc72`)";
 
 const PROFILE: &str = r#"
 mkdir /root/office; cd /root/office
@@ -145,7 +145,7 @@ fn a_site_follows_its_profile_and_keeps_its_own_edits() {
     sh(active(&machines), "grep one /srv/faxes/fax");
 }
 
-/// Returns the programs of the release that `make upgrade-test` has built.
+/// Returns the programs of the release that `make soak STEPS=upgrade` has built.
 fn earlier_release() -> Option<PathBuf> {
     std::env::var_os("HOLDFAST_UPGRADE_FROM").map(PathBuf::from)
 }

@@ -18,7 +18,7 @@ use crate::recordings::{listed, run, wait_until};
 use crate::supervision::holdfast;
 use crate::versions::switch_to;
 
-const NEEDS_RELEASE: &str = "this test needs release 0.5.0 or later (`make upgrade-test FROM=d983fd46`)";
+const NEEDS_RELEASE: &str = "this test needs release 0.5.0 or later (`make soak STEPS=upgrade RELEASE=d983fd46`)";
 
 /// Returns the binaries to upgrade from, if they have `config update`, which came with 0.5.0.
 fn earlier_release() -> Option<PathBuf> {
