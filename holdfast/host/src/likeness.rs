@@ -87,11 +87,6 @@ fn inspect(compose: &Compose, image: &str) -> Result<ImageContent> {
     ImageContent::parse(&output(&with_engine(compose, &words))?).context("reading Docker's answer")
 }
 
-/// Returns the layers as `docker image inspect` lists them.
-pub fn image_layers(compose: &Compose, image: &str) -> Result<String> {
-    Ok(describe_image("", compose, image)?.layers)
-}
-
 /// Describes an image on this server, so that another node can compare its own.
 pub fn describe_image(unit: &str, compose: &Compose, name: &str) -> Result<Image> {
     let content = inspect(compose, name)?;

@@ -51,11 +51,6 @@ pub struct Peer {
     pub is_foreign: bool,
 }
 
-/// True if a peer has another file system. `Peer::is_foreign` covers more cases.
-pub fn is_of_another_history(own: u64, status: &NodeStatus) -> bool {
-    own != 0 && status.history != 0 && status.history != own
-}
-
 /// Returns true if the node with this status has no data, or is being resynced.
 fn is_empty(status: &NodeStatus) -> bool {
     status.applied == 0 && status.sequenced == 0

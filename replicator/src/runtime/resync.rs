@@ -90,32 +90,6 @@ impl Handle {
     pub fn torn(&self, basis: &Basis) -> Since {
         self.as_source(|source| source.torn(basis))
     }
-
-    pub fn begin_copy(&self, node: u64, begun: bool, given_up: &GivenUp) -> Result<Basis, String> {
-        let session = self.as_source(|source| source.begin(NodeId(node), &begin_request(given_up, begun), false));
-        session.map(|session| session.basis).map_err(|error| error.to_string())
-    }
-
-    pub async fn end_copy(
-        &self,
-        node: u64,
-        id: u64,
-        basis: &Basis,
-        given_up: &GivenUp,
-    ) -> Result<Option<Joint>, String> {
-        let session = Session {
-            receiver: NodeId(node),
-            basis: *basis,
-            given_up: given_up.clone(),
-            torn: Arc::default(),
-            ancestry: Arc::default(),
-            hashes: Arc::default(),
-            has_quorum: false,
-        };
-        self.end_resync(NodeId(id), session)
-            .await
-            .map_err(|error| error.to_string())
-    }
 }
 
 /// A node's store during a resync. Nothing else runs on it.

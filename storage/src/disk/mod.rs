@@ -73,11 +73,6 @@ impl Space {
         self.free_files.saturating_sub(files)
     }
 
-    /// Returns true if there is room to apply committed entries while `kept` bytes are reserved.
-    pub fn can_apply(&self, kept: u64) -> bool {
-        self.entries_to_apply(kept) > 0
-    }
-
     /// Returns how many entries can safely be applied, given that each may create one file. Returns 0 if fewer than
     /// `kept` bytes are free.
     pub fn entries_to_apply(&self, kept: u64) -> u64 {

@@ -148,10 +148,6 @@ pub(super) fn stream_of(dir: &Path, mib: usize) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-pub fn small_files(dir: &Path) -> Result<Vec<Figure>> {
-    small_files_of(dir, SMALL_FILES)
-}
-
 pub(super) fn small_files_of(dir: &Path, count: usize) -> Result<Vec<Figure>> {
     let paths: Vec<PathBuf> = (0..count).map(|number| dir.join(format!("f{number:06}"))).collect();
     let content = noise(4096);

@@ -44,9 +44,6 @@ pub struct Endpoint {
     pub vip: Ipv4Addr,
 }
 
-/// The released name of [`Endpoint`].
-pub type Place = Endpoint;
-
 impl Client {
     pub fn start(endpoint: Endpoint) -> Self {
         Self::numbered(endpoint, 0)

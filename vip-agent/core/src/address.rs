@@ -307,11 +307,6 @@ impl Address {
         self.reachability.interface_problem()
     }
 
-    /// Returns the name of the VIP's interface if it has no link.
-    pub fn lacks_link(&self) -> Option<&str> {
-        self.interface().filter(|_| !self.reachability.has_link())
-    }
-
     /// Returns true if phones cannot reach the VIP on this node.
     pub(super) fn is_unreachable(&self) -> bool {
         (self.trouble().is_some() && !self.held()) || self.reachability.is_faulty()

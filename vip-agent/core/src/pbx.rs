@@ -346,12 +346,6 @@ impl Pbx {
             .collect()
     }
 
-    /// Returns true on a standby on which no unit is known to run. It can serve if no other node can, despite its
-    /// faults.
-    pub fn could_be_tried(&self, standing: Standing) -> bool {
-        matches!(standing, Standing::Idle | Standing::Waiting) && self.all_stopped()
-    }
-
     pub(super) fn unit_that_failed_here(&self) -> Option<&str> {
         self.failure.as_ref().map(|failure| failure.unit.as_str())
     }
