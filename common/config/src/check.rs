@@ -53,7 +53,7 @@ pub(crate) fn draft(document: &Document) -> Option<(Config, Monitoring)> {
         timers,
     };
     paths::apart(document, &config);
-    paths::links_apart(document, &config);
+    paths::binds_apart(document, &config);
     crate::recordings::apart(document, &config);
     let monitoring = monitoring::check(document, raw.web, raw.alerts, &config.cluster.nodes[config.this]);
     Some((config, monitoring))

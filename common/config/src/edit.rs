@@ -120,36 +120,21 @@ pub fn without_default_classes(config: &Config, text: &str) -> Result<(String, C
     checked(&config.file, &changed)
 }
 
-/// Returns the text with these paths added to the `links` of the first critical unit, unless a unit binds or links them.
-pub fn with_links(file: &Path, text: &str, links: &[PathBuf]) -> Result<(String, Config), ConfigError> {
-    with_directories(file, text, links, ("links", |unit| &unit.links))
-}
-
-/// Returns the text with these paths added to the `binds` of the first critical unit, unless a unit binds or links them.
-pub fn with_binds(file: &Path, text: &str, binds: &[PathBuf]) -> Result<(String, Config), ConfigError> {
-    with_directories(file, text, binds, ("binds", |unit| &unit.binds))
-}
-
-/// The name of a unit's list of directories, and the function that reads this list from a unit.
-type DirectoryKey = (&'static str, fn(&crate::Unit) -> &Vec<PathBuf>);
-
-fn with_directories(
-    file: &Path,
-    text: &str,
-    paths: &[PathBuf],
-    (key, of): DirectoryKey,
-) -> Result<(String, Config), ConfigError> {
+/// Returns the text with these paths added to the `binds` of the first critical unit, unless a unit binds them. Each
+/// unit's `links` move to its `binds`.
+pub fn with_binds(file: &Path, text: &str, paths: &[PathBuf]) -> Result<(String, Config), ConfigError> {
     let mut changed = parse(&Document::of(file, text))?;
     let units = checked(file, &changed)?.1.units;
-    let is_new = |path: &&PathBuf| {
-        units
-            .iter()
-            .all(|unit| !unit.links.contains(path) && !unit.binds.contains(path))
-    };
+    let is_new = |path: &&PathBuf| units.iter().all(|unit| !unit.binds.contains(path));
     // Every unit waits for the directories of a critical one.
-    let index = units.iter().position(|unit| unit.critical).unwrap_or(0);
-    if let Some(first) = units.get(index).filter(|_| paths.iter().any(|path| is_new(&path))) {
-        changed["unit"][index][key] = path_list(of(first).iter().chain(paths.iter().filter(is_new)));
+    let first = units.iter().position(|unit| unit.critical).unwrap_or(0);
+    for (index, unit) in units.iter().enumerate() {
+        let added = Vec::from_iter(paths.iter().filter(|path| index == first && is_new(path)));
+        let table = &mut changed["unit"][index];
+        let had_links = table.as_table_like_mut().and_then(|it| it.remove("links")).is_some();
+        if had_links || !added.is_empty() {
+            table["binds"] = path_list(unit.binds.iter().chain(added));
+        }
     }
     checked(file, &changed)
 }
@@ -171,18 +156,6 @@ pub fn with_paths(
         }
     }
     Ok(checked(file, &changed)?.0)
-}
-
-/// Returns the text with each unit's `links` moved to its `binds`.
-pub fn with_links_as_binds(file: &Path, text: &str) -> Result<(String, Config), ConfigError> {
-    let mut changed = parse(&Document::of(file, text))?;
-    for (index, unit) in checked(file, &changed)?.1.units.iter().enumerate() {
-        let table = &mut changed["unit"][index];
-        if table.as_table_like_mut().and_then(|it| it.remove("links")).is_some() {
-            table["binds"] = path_list(unit.binds.iter().chain(&unit.links));
-        }
-    }
-    checked(file, &changed)
 }
 
 fn path_list<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Item {

@@ -331,7 +331,7 @@ pub struct Unit {
     pub health_failures: u32,
     pub start_timeout: Duration,
     pub stop_timeout: Duration,
-    /// Has no effect: every critical unit can cause a failover, whether or not callers use it directly.
+    /// Has no effect. It is kept for `render` and `units_fingerprint`, whose results must equal those of 0.5.0.
     pub internal: bool,
     /// Whether the role moves to another node when restarts do not help.
     pub critical: bool,
@@ -348,7 +348,7 @@ pub struct Unit {
     pub compare: Vec<PathBuf>,
     /// Programs and other paths that each node needs, in any version.
     pub requires: Vec<PathBuf>,
-    /// Paths that must be symbolic links into the mount; see `link_target`.
+    /// Those of `binds` that the file lists under their former key. They are ordinary binds; see `as_written`.
     pub links: Vec<PathBuf>,
     /// Local directories over which the active node binds the replicated ones; see `link_target`.
     pub binds: Vec<PathBuf>,
@@ -397,6 +397,14 @@ impl Config {
 }
 
 impl Unit {
+    /// Returns the unit without its `links` among its `binds`, as the file has it and as 0.5.0 reads it. The programs of
+    /// both releases compare this form during an upgrade.
+    pub(crate) fn as_written(&self) -> Self {
+        let mut unit = self.clone();
+        unit.binds.retain(|path| !self.links.contains(path));
+        unit
+    }
+
     /// Only a change in what is started needs a restart. How a unit is watched and stopped can change while it runs.
     pub fn needs_restart_for(&self, new: &Self) -> bool {
         match (&self.control, &new.control) {

@@ -4,7 +4,7 @@
 pub const FILE_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of `[[unit]]` tables.
 pub const UNITS_MAX: usize = 1000;
-/// The maximum number of entries in the `links`, `binds` and `keep_local` of all units together.
+/// The maximum number of entries in the `binds` and `keep_local` of all units together.
 pub const DIRECTORIES_MAX: usize = 1000;
 /// The maximum depth of nested lists and tables, whether by headers, dotted keys or brackets.
 pub const NESTING_MAX: usize = 80;

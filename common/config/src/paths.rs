@@ -70,14 +70,14 @@ pub(crate) fn apart(document: &Document, config: &Config) {
     }
 }
 
-/// Returns the location of the data for one of a unit's `links` or `binds`, which is the same path below the mount.
+/// Returns the location of the data for one of a unit's `binds`, which is the same path below the mount.
 pub fn link_target(mount: &Path, link: &Path) -> PathBuf {
     mount.join(link.strip_prefix("/").unwrap_or(link))
 }
 
-/// Checks that no link or bind overlaps another one or Holdfast's own paths, because the data of a link or bind is
-/// available only on the active node.
-pub(crate) fn links_apart(document: &Document, config: &Config) {
+/// Checks that no bind overlaps another one or Holdfast's own paths, because the data of a bind is available only on
+/// the active node.
+pub(crate) fn binds_apart(document: &Document, config: &Config) {
     let own = [
         &config.mount.path,
         &config.store.path,
@@ -85,35 +85,26 @@ pub(crate) fn links_apart(document: &Document, config: &Config) {
         &config.file,
         &config.tls.key,
     ];
-    let keyed = config.units.iter().enumerate().flat_map(|(index, unit)| {
-        let lists = [("links", &unit.links), ("binds", &unit.binds)].into_iter();
-        lists.flat_map(move |(key, paths)| paths.iter().map(move |path| (index, key, path)))
-    });
     let binds = || config.units.iter().flat_map(|unit| &unit.binds);
+    // Nothing can be kept local below a symbolic link.
+    let mounted = Vec::from_iter(config.units.iter().flat_map(|unit| unit.as_written().binds));
     for (index, unit) in config.units.iter().enumerate() {
-        let is_outside = |path: &&PathBuf| !binds().any(|bind| path.starts_with(bind) && *path != bind);
+        let is_outside = |path: &&PathBuf| !mounted.iter().any(|bind| path.starts_with(bind) && *path != bind);
         if let Some(path) = unit.keep_local.iter().find(is_outside) {
             let key = format!("unit[{index}].keep_local");
             document.report(document.expected(&key, "a directory inside one of the `binds`", format!("{path:?}")));
         }
-    }
-    for (index, key, path) in keyed.clone() {
-        // Several units may name the same directory, but all as a link or all as a bind.
-        let others = keyed
-            .clone()
-            .filter(|(_, other_key, other)| (*other_key, *other) != (key, path));
-        let mut taken = own
-            .into_iter()
-            .chain(others.map(|(.., other)| other))
-            .filter(|it| it.is_absolute());
-        if let Some(other) = taken.find(|other| other.starts_with(path) || path.starts_with(other)) {
-            let what =
-                "a directory that overlaps neither another link or bind nor Holdfast's mount, store and configuration";
-            document.report(document.expected(
-                &format!("unit[{index}].{key}"),
-                what,
-                format!("{path:?} and {other:?}"),
-            ));
+        for path in &unit.binds {
+            // Several units may name the same directory.
+            let others = binds().filter(|other| *other != path);
+            let mut taken = own.into_iter().chain(others).filter(|it| it.is_absolute());
+            if let Some(other) = taken.find(|other| other.starts_with(path) || path.starts_with(other)) {
+                let name = if unit.links.contains(path) { "links" } else { "binds" };
+                let key = format!("unit[{index}].{name}");
+                let what =
+                    "a directory that overlaps neither another bind nor Holdfast's mount, store and configuration";
+                document.report(document.expected(&key, what, format!("{path:?} and {other:?}")));
+            }
         }
     }
 }

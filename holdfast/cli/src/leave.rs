@@ -8,7 +8,7 @@ use holdfast_admin::procedures::{Ended, leave};
 use holdfast_config::defaults;
 use holdfast_health::status::words;
 use holdfast_host::leaving::replaced_names;
-use holdfast_host::local_directories::{binds, links};
+use holdfast_host::local_directories::binds;
 use holdfast_host::services::ADDRESS;
 use holdfast_system::escape;
 
@@ -66,9 +66,8 @@ impl Leave {
             say(
                 "This server now has the PBX and its data, without Holdfast. Make a test call, and set up backups for it.",
             )?;
-            let directories = links(&config.units).into_iter().chain(binds(&config.units));
             let mut kept = Vec::new();
-            for directory in directories {
+            for directory in binds(&config.units) {
                 kept.extend(
                     replaced_names(&directory)
                         .take_while(|path| path.exists())

@@ -1,8 +1,8 @@
 //! `holdfast migrate`: turns the arguments into the future configuration, and prints what is left for the operator.
 //!
 //! The procedure itself is in `holdfast_admin`. The PBX's data gets into the cluster in one of two ways. With
-//! `Data::Mounted`, its one directory becomes the mount point. With `Data::Linked`, each directory is copied below the
-//! existing mount, and the active node binds or links it to its original path.
+//! `Data::Mounted`, its one directory becomes the mount point. With `Data::Bound`, each directory is copied below the
+//! existing mount, and the active node binds it to its original path.
 
 pub(crate) mod discovery;
 
@@ -15,12 +15,12 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_admin::migrate::{Data, projects};
 use holdfast_admin::procedures::Ended;
-use holdfast_admin::procedures::migrate::{Migration, NAME, add_directories, convert_links};
+use holdfast_admin::procedures::migrate::{Migration, NAME, add_directories, convert_links, lists_links};
 use holdfast_admin::profile::Profile as Definition;
 use holdfast_admin::{import, timers};
 use holdfast_config::binds::resolve_parent;
 use holdfast_config::{ClassRule, Config, Unit, defaults, edit, text};
-use holdfast_host::local_directories::{binds, links};
+use holdfast_host::local_directories::binds;
 use holdfast_host::old_data::aside;
 use holdfast_host::procedures::OLD_MIGRATION_MARKER;
 use holdfast_host::{mounts, shell_line};
@@ -49,10 +49,9 @@ Examples:
   holdfast migrate /var/lib/pbx --service pbx.service
   holdfast migrate --profile asterisk --vip 10.0.0.130/24
   holdfast migrate /etc/pbx /var/lib/pbx --service pbx.service
-  holdfast migrate --add /srv/faxes
-  holdfast migrate --from-links")]
+  holdfast migrate --add /srv/faxes")]
 pub struct Migrate {
-    /// The PBX's data directories, in addition to the units' `binds` and `links`
+    /// The PBX's data directories, in addition to the units' `binds`
     #[arg(value_name = "DIR")]
     directories: Vec<PathBuf>,
     #[command(flatten)]
@@ -98,17 +97,12 @@ struct Pbx {
     /// A file with the PBX's [[unit]] tables
     #[arg(long, value_name = "FILE")]
     units: Option<PathBuf>,
-    /// Turn the cluster's `links` into `binds`, so that package updates work on a standby. This restarts the PBX
+    /// Replace the symbolic links of an earlier release with binds, so that package updates work on a standby. This restarts the PBX
     #[arg(long, conflicts_with_all = ["vip", "stop"])]
     from_links: bool,
     /// Add the directories to a cluster that runs the PBX, on the active node. This restarts the PBX
     #[arg(long, requires = "directories", conflicts_with_all = ["vip", "stop"])]
     add: bool,
-}
-
-/// Returns the directories that the units list under `links` or `binds`.
-fn replicated(units: &[Unit]) -> BTreeSet<PathBuf> {
-    links(units).into_iter().chain(binds(units)).collect()
 }
 
 /// Parses a template of `[[unit]]` tables as if they were the only units in this node's configuration.
@@ -192,12 +186,11 @@ impl Migrate {
             };
         }
         if self.pbx.from_links {
-            let has_links = |unit: &Unit| !unit.links.is_empty();
             self.profile = Definition::of_units(&config.units);
             let discovery = self.discovery(config.units.clone());
             let mut discovered = self.named()?;
-            if config.units.iter().any(has_links) {
-                let known: Vec<PathBuf> = replicated(&config.units)
+            if lists_links(&config.units) {
+                let known: Vec<PathBuf> = binds(&config.units)
                     .into_iter()
                     .chain(self.named()?)
                     .chain([config.mount.path.clone()])
@@ -227,7 +220,7 @@ impl Migrate {
         // The optional units depend on which services run, and that changes when the procedure undoes an interrupted
         // migration. So each callback below determines the units anew.
         let discovery = || anyhow::Ok(self.discovery(parse_units(&config, &self.units()?)?));
-        let is_bound = matches!(data, Data::Linked(_));
+        let is_bound = matches!(data, Data::Bound(_));
         let (text, with_classes) = self.with_classes(
             &config,
             is_bound.then(discovery).transpose()?.map(|found| found.classes()),
@@ -272,11 +265,7 @@ impl Migrate {
     fn print_next_steps(&self, data: &Data) -> Result<()> {
         // Discovery may have added directories, so read the list from the new configuration.
         let data = &match data {
-            Data::Linked(_) => Data::Linked(
-                replicated(&holdfast_config::load(&self.config)?.units)
-                    .into_iter()
-                    .collect(),
-            ),
+            Data::Bound(_) => Data::Bound(Vec::from_iter(binds(&holdfast_config::load(&self.config)?.units))),
             mounted => mounted.clone(),
         };
         say("The PBX is in the cluster.")?;
@@ -350,9 +339,9 @@ impl Migrate {
     }
 
     /// Combines the directories on the command line with those of the units, and decides whether they are mounted or
-    /// linked.
+    /// bound.
     fn data(&self, config: &Config, units: &[Unit]) -> Result<Data> {
-        let mut all = replicated(units);
+        let mut all = binds(units);
         let has_directories = !all.is_empty();
         all.extend(self.named()?);
         let mut all: Vec<PathBuf> = all.into_iter().collect();
@@ -360,15 +349,15 @@ impl Migrate {
             !all.is_empty(),
             "expected the PBX's data directory, such as /var/lib/pbx; got none"
         );
-        // With `--service`, even a single directory is linked, because the service's package updates need that
+        // With `--service`, even a single directory is bound, because the service's package updates need that
         // directory on a standby too. The exception is a migration that an earlier release has begun or done: it keeps
         // its mount point.
         let is_begun = config.mount.path == all[0]
             || config.file.with_file_name(OLD_MIGRATION_MARKER).exists()
             || import::is_unfinished(&config.mount.path);
-        let links_for_service = !self.pbx.service.is_empty() && !is_begun;
-        if has_directories || all.len() > 1 || links_for_service {
-            Ok(Data::Linked(all))
+        let binds_for_service = !self.pbx.service.is_empty() && !is_begun;
+        if has_directories || all.len() > 1 || binds_for_service {
+            Ok(Data::Bound(all))
         } else {
             Ok(Data::Mounted(all.remove(0)))
         }
@@ -442,7 +431,7 @@ impl Migrate {
                 }
             }
         }
-        if let Data::Linked(directories) = data {
+        if let Data::Bound(directories) = data {
             text = edit::with_binds(&config.file, &text, directories)
                 .context("these directories cannot be replicated")?
                 .0;

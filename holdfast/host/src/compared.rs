@@ -36,10 +36,7 @@ fn compared(config: &Config) -> impl Iterator<Item = (String, PathBuf)> {
 
 /// Fails for a path that must not be copied between the nodes.
 fn ensure_copyable(config: &Config, path: &Path) -> Result<()> {
-    let replicated = config
-        .units
-        .iter()
-        .flat_map(|unit| unit.links.iter().chain(&unit.binds));
+    let replicated = config.units.iter().flat_map(|unit| &unit.binds);
     let own = [&config.mount.path, &config.store.path, &config.file, &config.tls.key];
     ensure!(
         !replicated
@@ -81,10 +78,7 @@ pub fn has_same_readers(one: &Entry, other: &Entry) -> bool {
 /// Returns true for a link into the replicated data. Only the active node sees what it leads to, so the link itself is
 /// compared and copied.
 fn is_link_to_replicated(config: &Config, path: &Path) -> bool {
-    let directories = config
-        .units
-        .iter()
-        .flat_map(|unit| unit.links.iter().chain(&unit.binds));
+    let directories = config.units.iter().flat_map(|unit| &unit.binds);
     let replicated: Vec<PathBuf> = directories.chain([&config.mount.path]).cloned().collect();
     links::leads_into(path, &replicated)
 }

@@ -53,7 +53,7 @@ pub fn of_service(service: &str) -> Database {
 /// Describes each directory that a critical database would use on this node, and that is not replicated.
 pub fn unreplicated(config: &Config) -> Vec<String> {
     let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let shared = config.units.iter().flat_map(|it| it.binds.iter().chain(&it.links));
+    let shared = config.units.iter().flat_map(|it| &it.binds);
     let shared = Vec::from_iter(shared.chain([&config.mount.path]));
     let is_replicated = |path: &Path| {
         shared

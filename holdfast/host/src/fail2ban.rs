@@ -64,10 +64,7 @@ impl Jail {
 
     /// Returns true if the jail reads a replicated log, or has been given the empty log because it does.
     fn guards_pbx(&self, config: &Config) -> bool {
-        let directories = config
-            .units
-            .iter()
-            .flat_map(|unit| unit.binds.iter().chain(&unit.links));
+        let directories = config.units.iter().flat_map(|unit| &unit.binds);
         self.has_empty_log()
             || directories
                 .chain([&config.mount.path])

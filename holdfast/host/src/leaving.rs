@@ -16,7 +16,7 @@ use rustix::fs::RenameFlags;
 
 use crate::equipment::PASSWORD_FILES;
 use crate::jobs::Left;
-use crate::local_directories::{binds, links};
+use crate::local_directories::binds;
 use crate::old_data::{aside, is_occupied};
 use crate::preflight::network::{find_vip_interface, interfaces};
 use crate::{firewall, is_in_servers_network, local_directories, services};
@@ -133,8 +133,8 @@ pub fn retire_standby(config: &Config) -> Result<()> {
     let (mount, units) = (&config.mount.path, config.own_units());
     // Put each old directory back, unless its path is in use or it is a mount point. A link that gets no old directory
     // back becomes a local directory.
-    for directory in links(units).iter().chain(&binds(units)).chain([mount]) {
-        let (is_link, old) = (is_linked(directory, mount).is_ok(), aside(directory));
+    for directory in binds(units).iter().chain([mount]) {
+        let (is_link, old) = (is_linked(directory, mount), aside(directory));
         let is_free = directory.symlink_metadata().is_err() || (!directory.is_symlink() && !is_occupied(directory));
         if (is_link || is_free) && old.is_dir() && occupant(&old).is_none() {
             if is_link {

@@ -1,8 +1,7 @@
 //! Creates a local directory at each of the units' `binds`. The node uses these directories while it is a standby.
 //!
-//! A *bind* is a local directory over which the active node mounts the replicated one, and a *link* is a symbolic link
-//! into the mount. To *set aside* a directory is to move it to `aside(directory)`, which is
-//! `DIRECTORY.before-holdfast`.
+//! A *bind* is a local directory over which the active node mounts the replicated one. To *set aside* a directory is to
+//! move it to `aside(directory)`, which is `DIRECTORY.before-holdfast`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,11 +23,6 @@ use crate::{ANSWER_WITHIN, files};
 
 /// Asterisk's commercial modules keep their licences in a directory of this name.
 const LICENCES: &str = "licenses";
-
-/// Returns the links of all units, in the order in which a migration creates them.
-pub fn links(units: &[Unit]) -> BTreeSet<PathBuf> {
-    units.iter().flat_map(|unit| unit.links.clone()).collect()
-}
 
 /// Returns the binds of all units, in the order in which a migration prepares them.
 pub fn binds(units: &[Unit]) -> BTreeSet<PathBuf> {
@@ -62,7 +56,7 @@ fn describe_lack_of_room(directory: &Path, free_bytes: u64) -> Option<String> {
 pub(crate) fn must_move(directory: &Path, mount: &Path, has_data: bool) -> bool {
     match occupant(directory) {
         Some(occupant) => matches!(occupant, Occupant::Other { .. }),
-        None if is_linked(directory, mount).is_ok() => false,
+        None if is_linked(directory, mount) => false,
         None => directory.symlink_metadata().is_ok_and(|it| has_data || !it.is_dir()),
     }
 }
@@ -80,7 +74,7 @@ pub(crate) fn prepare(directory: &Path, mount: &Path, has_data: bool) -> Result<
 /// Creates the local directory if the path is free or is a link into the mount. It gets the owner and mode of the
 /// directory that was set aside.
 pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
-    let is_link = is_linked(directory, mount).is_ok();
+    let is_link = is_linked(directory, mount);
     if !is_link && (occupant(directory).is_some() || directory.symlink_metadata().is_ok()) {
         return Ok(());
     }

@@ -3,16 +3,16 @@
 //! `running` is this node's present configuration. `future` is the configuration after the migration, as written for
 //! the node that runs the PBX, so `future.this == running.this` holds only on that node.
 //!
-//! A *bind* is a local directory over which the active node mounts the replicated one, and a *link* is a symbolic link
-//! into the mount. To *set aside* a directory is to move it to `DIRECTORY.before-holdfast`. The *equipment* is the
-//! files and firewall services that the units need; see `equipment`.
+//! A *bind* is a local directory over which the active node mounts the replicated one. To *set aside* a directory is to
+//! move it to `DIRECTORY.before-holdfast`. The *equipment* is the files and firewall services that the units need; see
+//! `equipment`.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_config::{Config, Unit, UnitControl, edit, link_target, preflight, text};
+use holdfast_config::{Config, Unit, UnitControl, edit, preflight, text};
 use holdfast_fuse_mount::occupant;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_proto::software::ImageRequest;
@@ -20,21 +20,13 @@ use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 
 use super::{files, likeness, local_directories, mounts, profiles, services};
-use crate::local_directories::{binds, links};
-use crate::old_data::{aside, is_occupied};
-use crate::old_data::{is_vacated, move_aside, set_aside};
+use crate::local_directories::binds;
+use crate::old_data::{aside, is_occupied, is_vacated, set_aside};
 use crate::preflight::network::{find_vip_interface, interfaces};
 
 /// Returns the units that this node will run.
 fn own_units<'a>(running: &Config, future: &'a Config) -> &'a [Unit] {
     if running.never_serves() { &[] } else { &future.units }
-}
-
-/// Returns the links that this node still lacks.
-fn missing_links(running: &Config, future: &Config) -> Vec<PathBuf> {
-    let all = links(own_units(running, future)).into_iter();
-    all.filter(|link| preflight::files::is_linked(link, &future.mount.path).is_err())
-        .collect()
 }
 
 /// This node's part in `holdfast config update`. Returns a sentence about where it keeps the files that it has replaced.
@@ -97,10 +89,6 @@ pub fn equip(running: &Config, request: &MigrateRequest) -> Result<(Vec<String>,
 pub fn adopt(config: &Config) -> Result<()> {
     if crate::is_in_servers_network() {
         services::take_over(config.own_units())?;
-        for link in missing_links(config, config) {
-            replace_with_link(&link, &config.mount.path)
-                .with_context(|| format!("setting {} aside", escape::path(&link)))?;
-        }
     }
     Ok(())
 }
@@ -160,14 +148,8 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     }
     // Before the operator has confirmed the migration, the old PBX still needs Pacemaker and its mounts.
     if !(request.check_only && request.unconfirmed) {
-        obstacles.extend(old_managers(
-            &[
-                vec![directory.clone()],
-                missing_links(running, &future),
-                Vec::from_iter(bound.clone()),
-            ]
-            .concat(),
-        )?);
+        let directories = Vec::from_iter([directory].into_iter().chain(&bound).cloned());
+        obstacles.extend(old_managers(&directories)?);
     }
     ensure!(obstacles.is_empty(), "{}", obstacles.join("\n  "));
     if request.check_only {
@@ -183,12 +165,9 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     // On the node with the PBX's data, the migration can no longer be undone once the first old directory has been set
     // aside, here or in the loop below.
     set_aside(directory).with_context(|| format!("setting {} aside", escape::path(directory)))?;
-    for path in BTreeSet::from_iter(missing_links(running, &future).iter().chain(&bound)) {
-        let replaced = match bound.contains(path) {
-            true => local_directories::prepare(path, directory, has_data),
-            false => replace_with_link(path, directory),
-        };
-        replaced.with_context(|| format!("setting {} aside", escape::path(path)))?;
+    for path in &bound {
+        local_directories::prepare(path, directory, has_data)
+            .with_context(|| format!("setting {} aside", escape::path(path)))?;
         for inner in future
             .units
             .iter()
@@ -269,11 +248,6 @@ fn obstacles(running: &Config, future: &Config, awaits_equipment: bool) -> Resul
             "{name} is a file or a symbolic link. Replace it with a directory or a bind mount"
         ));
     }
-    found.extend(
-        missing_links(running, future)
-            .iter()
-            .filter_map(|link| name_is_taken(link)),
-    );
     if let Some((interface, vip)) = foreign_vip(running, future)?.filter(|_| !runs_pbx) {
         found.push(format!("it has the VIP. If the PBX runs there, migrate there. Otherwise run `ip address flush dev {interface} to {vip}`"));
     }
@@ -296,9 +270,8 @@ fn obstacles(running: &Config, future: &Config, awaits_equipment: bool) -> Resul
                 escape::path(file)
             ));
         }
-        // Check the unit without its links and binds, which the migration has yet to create.
+        // Check the unit without its binds, which the migration has yet to create.
         let mut unit = Unit {
-            links: Vec::new(),
             binds: Vec::new(),
             ..unit.clone()
         };
@@ -368,12 +341,4 @@ fn is_in_fstab(fstab: &str, directory: &Path) -> bool {
         .filter_map(|line| line.split_whitespace().nth(1))
         // fstab writes a space as `\040`.
         .any(|point| Path::new(&point.replace("\\040", " ")).starts_with(directory))
-}
-
-fn replace_with_link(link: &Path, mount: &Path) -> Result<()> {
-    move_aside(link)?;
-    let new = RootedPath::entry(link)?;
-    crate::access::prepare_parents(&new, &[])?;
-    new.create_symlink(&link_target(mount, link))?;
-    Ok(new.sync_parent()?)
 }

@@ -5,7 +5,7 @@ use crate::error::ReplicaError;
 use crate::node::lineage_files::{never_rejoins, recorded_history};
 use crate::node::view::View;
 use crate::resync::begin::begin_receiving;
-use crate::resync::{EndStep, Ending, OldState, ResyncError, Room, Session, Source, begin_request, finish};
+use crate::resync::{EndStep, Ending, OldState, ResyncError, Room, Session, Source, finish};
 use crate::runtime::handle::Handle;
 use crate::runtime::own_store;
 use crate::runtime::start::Options;
@@ -20,7 +20,6 @@ use holdfast_storage::resync::{Joint, Target, is_copying};
 use holdfast_storage::store::identity::{Identity, hex};
 use holdfast_system::clock::boottime_ms;
 use rand::RngExt as _;
-use std::sync::Arc;
 
 use crate::resync::{Basis, COMMITTED_WITHIN, end_mark};
 use holdfast_storage::resync::GivenUp;

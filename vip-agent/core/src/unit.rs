@@ -20,8 +20,6 @@ pub struct UnitPolicy {
     pub health_failures: u32,
     pub start_timeout: Duration,
     pub stop_timeout: Duration,
-    /// This field has no effect.
-    pub internal: bool,
     /// The unit has a `revive` command.
     pub can_revive: bool,
     pub critical: bool,
@@ -60,7 +58,6 @@ impl From<&Unit> for UnitPolicy {
             health_failures: unit.health_failures.max(1),
             start_timeout: unit.start_timeout,
             stop_timeout: unit.stop_timeout,
-            internal: unit.internal,
             can_revive: matches!(&unit.control, UnitControl::Command { revive, .. } if !revive.is_empty()),
             critical: unit.critical,
             restarts: unit.restarts,

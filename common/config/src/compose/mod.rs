@@ -109,7 +109,7 @@ pub struct Remarks {
 }
 
 /// Reviews the output of `docker compose config`. `replicated` lists the paths outside `mount` that lead into it: the
-/// `links` and `binds` of all units.
+/// `binds` of all units.
 pub fn review(text: &str, unit: &Unit, mount: &Path, replicated: &[PathBuf]) -> Remarks {
     let documents = YamlLoader::load_from_str(text).unwrap_or_default();
     let root = documents.first().unwrap_or(&Yaml::Null);

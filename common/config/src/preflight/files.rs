@@ -80,26 +80,17 @@ fn leads_to(link: &Path, contents: &Path) -> PathBuf {
     path
 }
 
-/// Checks that `link` is a symbolic link to its own path below the mount, such as `/var/x` to `MOUNT/var/x`.
-pub fn is_linked(link: &Path, mount: &Path) -> Result<(), String> {
-    let target = crate::link_target(mount, link);
-    let found = match (fs::read_link(link), fs::symlink_metadata(link)) {
-        (Ok(found), _) if leads_to(link, &found) == target => return Ok(()),
-        (Ok(found), _) => format!("a link to {found:?}"),
-        (_, Ok(found)) => kind(&found).to_owned(),
-        (_, Err(error)) if error.kind() == ErrorKind::NotFound => "nothing".to_owned(),
-        (_, Err(error)) => error.to_string(),
-    };
-    Err(format!(
-        "expected a link to {target:?} at {link:?}; got {found}. See \"Links\" in docs/migrate.md"
-    ))
+/// Returns true if `link` is a symbolic link to its own path below the mount, such as `/var/x` to `MOUNT/var/x`. Such
+/// a link serves in the place of a bind until `holdfast migrate --from-links` replaces it.
+pub fn is_linked(link: &Path, mount: &Path) -> bool {
+    // Unlike most calls, `readlink` asks nothing of a mount that hangs.
+    fs::read_link(link).is_ok_and(|contents| leads_to(link, &contents) == crate::link_target(mount, link))
 }
 
-/// Checks that the path is a directory or can be created as one. A symbolic link for which `is_linked` succeeds is
-/// accepted too, because such a link can be converted to a bind later.
+/// Checks that the path is a directory or can be created as one. A link into the mount is accepted too.
 pub fn can_be_bound(directory: &Path, mount: &Path) -> Result<(), String> {
     // The mount table is checked first, because an access to an existing bind would block while the node is suspended.
-    if Mounts::read().is_ok_and(|mounts| mounts.has_one_at(directory)) || is_linked(directory, mount).is_ok() {
+    if Mounts::read().is_ok_and(|mounts| mounts.has_one_at(directory)) || is_linked(directory, mount) {
         return Ok(());
     }
     match directory.symlink_metadata() {

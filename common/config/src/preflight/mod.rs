@@ -103,9 +103,6 @@ pub fn unit_among(unit: &Unit, all: &[Unit], mount: &Path) -> Checked {
     for (key, words) in unit.commands() {
         checked.command(key, words, mount);
     }
-    for link in &unit.links {
-        checked.note("links", files::is_linked(link, mount));
-    }
     for directory in &unit.binds {
         checked.note("binds", files::can_be_bound(directory, mount));
     }

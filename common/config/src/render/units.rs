@@ -25,6 +25,7 @@ pub(super) fn render(out: &mut String, units: &[Unit]) {
         );
     }
     for unit in units {
+        let unit = &unit.as_written();
         line!(out, "[[unit]]");
         line!(out, "name = {}", quoted(&unit.name));
         control(out, &unit.control);

@@ -37,7 +37,7 @@ pub(crate) fn check(document: &Document, raw: Vec<raw::Unit>) -> Vec<Unit> {
             directories += paths.as_ref().map_or(0, Vec::len);
             if directories > DIRECTORIES_MAX {
                 let what = format!(
-                    "at most {DIRECTORIES_MAX} directories in the links, binds and keep_local of all units, which is the limit"
+                    "at most {DIRECTORIES_MAX} directories in the binds and keep_local of all units, which is the limit"
                 );
                 document.report(document.expected(&format!("unit[{index}].{key}"), what, directories));
                 return Vec::new();
@@ -110,6 +110,10 @@ impl Entry<'_> {
         let ms = |name: &str, value, default, range| self.document.millis(&self.key(name), value, default, range);
         let count = |name: &str, value, default, range| self.document.number(&self.key(name), value, default, range);
         let compare = raw.compare.into_iter().flatten();
+        let links = self.directories("links", raw.links);
+        let mut binds = self.directories("binds", raw.binds);
+        binds.retain(|path| !links.contains(path));
+        binds.extend_from_slice(&links);
         Unit {
             health: probes.next(),
             more_health: probes.collect(),
@@ -161,8 +165,8 @@ impl Entry<'_> {
             requires: (raw.requires.into_iter().flatten())
                 .filter_map(|path| self.path("requires", Some(path), "/usr/bin/php"))
                 .collect(),
-            links: self.directories("links", raw.links),
-            binds: self.directories("binds", raw.binds),
+            links,
+            binds,
             keep_local: self.directories("keep_local", raw.keep_local),
             local_data: raw.local_data.unwrap_or_default(),
             version_command: self.command("version_command", raw.version_command),

@@ -23,7 +23,9 @@ fn is_documented(page: &str, key: &str) -> bool {
 #[test]
 fn every_key_has_a_row_in_its_section() {
     let page = fs::read_to_string("../../docs/configuration.md").unwrap();
-    let keys = holdfast_config::keys();
+    let mut keys = holdfast_config::keys();
+    // These keys are accepted only for the files of earlier releases.
+    keys.retain(|key| !["unit.links", "unit.internal"].contains(&key.as_str()));
     for known in [
         "socket",
         "classes",

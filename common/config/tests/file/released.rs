@@ -1,8 +1,15 @@
 //! The files that released programs wrote. `scripts/record-sites.sh` records them.
 
 use std::fs;
+use std::path::Path;
 
-use holdfast_config::{load_with_monitoring, settings};
+use holdfast_config::monitoring::Monitoring;
+use holdfast_config::{edit, load_with_monitoring, parse_without_keys, render, settings, units_fingerprint};
+
+use crate::folder::GOOD;
+
+const FILE: &str = "/etc/holdfast/holdfast.toml";
+const FORMER_KEYS: &str = "internal = true\nlinks = [\"/etc/pbx\"]\nbinds = [\"/var/spool/pbx\"]\n";
 
 #[test]
 fn each_released_file_keeps_the_values_that_it_has() {
@@ -25,4 +32,32 @@ fn each_released_file_keeps_the_values_that_it_has() {
         }
     }
     assert_eq!(count, 6);
+}
+
+#[test]
+fn links_load_as_binds_and_are_compared_as_the_file_has_them() {
+    let file = Path::new(FILE);
+    let config = parse_without_keys(file, &format!("{GOOD}{FORMER_KEYS}")).unwrap();
+    assert_eq!(config.units[1].binds, ["/var/spool/pbx", "/etc/pbx"].map(Path::new));
+    assert_eq!(parse_without_keys(file, &render(&config)).unwrap().units, config.units);
+
+    let compared = settings::of(&config, &Monitoring::default());
+    assert_eq!(compared["unit.pbx.internal"], "true");
+    assert_eq!(compared["unit.pbx.links"], r#"["/etc/pbx"]"#);
+    assert_eq!(compared["unit.pbx.binds"], r#"["/var/spool/pbx"]"#);
+
+    // 0.5.0 has the two lists apart, and hashes the units in this way.
+    let mut apart = config.units.clone();
+    apart[1].binds = vec!["/var/spool/pbx".into()];
+    let released = blake3::hash(format!("{apart:?}").as_bytes()).to_hex();
+    assert_eq!(units_fingerprint(&config.units), &released[..16]);
+}
+
+#[test]
+fn a_migration_writes_links_as_binds() {
+    let added = ["/etc/pbx".into(), "/srv/faxes".into()];
+    let (text, config) = edit::with_binds(Path::new(FILE), &format!("{GOOD}{FORMER_KEYS}"), &added).unwrap();
+    assert!(!text.contains("links"), "{text}");
+    assert_eq!(config.units[0].binds, [Path::new("/srv/faxes")]);
+    assert_eq!(config.units[1].binds, ["/var/spool/pbx", "/etc/pbx"].map(Path::new));
 }

@@ -2,6 +2,7 @@
 //! restarts and holds.
 
 use crate::catalog::Finding::*;
+use crate::catalog::{Finding, Findings, Grade};
 use crate::placement::place::{ARRIVAL_MS, FAILBACK_AGAIN_MS, LAST_RESORT_AFTER_MS, SETTLE_MS, STEADY_MS};
 use crate::placement::*;
 

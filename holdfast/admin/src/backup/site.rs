@@ -13,7 +13,7 @@ use holdfast_config::recordings::Archive;
 use holdfast_config::{Config, UnitControl, text};
 use holdfast_health::status::Record;
 use holdfast_health::status::view::Cluster;
-use holdfast_host::local_directories::{binds, links};
+use holdfast_host::local_directories::binds;
 use holdfast_proto::control::ListClassesRequest;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
@@ -119,7 +119,7 @@ impl Site {
                 .flat_map(|vip| vip.addresses())
                 .map(|address| format!("Address: {address}")),
         );
-        let directories = Vec::from_iter(binds(&config.units).union(&links(&config.units)).map(escape::path));
+        let directories = Vec::from_iter(binds(&config.units).iter().map(escape::path));
         if directories.is_empty() {
             needs.push(format!("Directory: the data at {}", escape::path(&config.mount.path)));
         }

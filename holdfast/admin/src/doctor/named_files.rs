@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use holdfast_config::Config;
 use holdfast_health::status::words;
 use holdfast_host::files::entries;
-use holdfast_host::local_directories::{binds, links};
+use holdfast_host::local_directories::binds;
 use holdfast_host::shell_line;
 use holdfast_system::escape;
 
@@ -39,7 +39,7 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
 }
 
 fn review(config: &Config, named: &Directories) -> Vec<Finding> {
-    let mut replicated: Vec<_> = links(&config.units).into_iter().chain(binds(&config.units)).collect();
+    let mut replicated = Vec::from_iter(binds(&config.units));
     replicated.push(config.mount.path.clone());
     let common = Common {
         replicated: &replicated,

@@ -1,8 +1,7 @@
 //! The directories in which the PBX keeps its data, and how the PBX finds that data after a migration.
 //!
 //! A migration copies each directory into Holdfast's mount, and then *sets it aside* by renaming it to
-//! `DIR.before-holdfast`. The PBX then finds the copy at the old path, through the mount itself, a bind mount or a
-//! symbolic link.
+//! `DIR.before-holdfast`. The PBX then finds the copy at the old path, through the mount itself or a bind mount.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,7 +10,7 @@ use anyhow::{Context as _, Result};
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Config, service_files};
 use holdfast_health::status::words;
-use holdfast_host::local_directories::{binds, links};
+use holdfast_host::local_directories::binds;
 use holdfast_host::mounts;
 use holdfast_host::old_data::{aside, is_occupied};
 use holdfast_system::escape;
@@ -23,22 +22,23 @@ use super::{Facts, parents};
 pub enum Data {
     /// The one directory becomes the mount point.
     Mounted(PathBuf),
-    /// Each directory is copied into the present mount, and then bound or linked. They are sorted.
-    Linked(Vec<PathBuf>),
+    /// Each directory is copied into the present mount, and then bound. They are sorted.
+    #[serde(rename = "Linked")]
+    Bound(Vec<PathBuf>),
 }
 
 impl Data {
     pub fn directories(&self) -> &[PathBuf] {
         match self {
             Self::Mounted(directory) => std::slice::from_ref(directory),
-            Self::Linked(directories) => directories,
+            Self::Bound(directories) => directories,
         }
     }
 
     /// Returns this data with those of `more` that overlap no other directory. `Mounted` data cannot have more
     /// directories, and is returned unchanged.
     pub(crate) fn with(&self, more: Vec<PathBuf>) -> Self {
-        let Self::Linked(present) = self else {
+        let Self::Bound(present) = self else {
             return self.clone();
         };
         let mut all = present.clone();
@@ -51,14 +51,14 @@ impl Data {
             }
         }
         all.sort();
-        Self::Linked(all)
+        Self::Bound(all)
     }
 
     /// Returns the mount path after the migration.
     pub fn mount<'a>(&'a self, config: &'a Config) -> &'a Path {
         match self {
             Self::Mounted(directory) => directory,
-            Self::Linked(_) => &config.mount.path,
+            Self::Bound(_) => &config.mount.path,
         }
     }
 
@@ -66,7 +66,7 @@ impl Data {
     pub(crate) fn path_in_mount<'a>(&self, directory: &'a Path) -> &'a Path {
         match self {
             Self::Mounted(_) => Path::new(""),
-            Self::Linked(_) => directory.strip_prefix("/").unwrap_or(directory),
+            Self::Bound(_) => directory.strip_prefix("/").unwrap_or(directory),
         }
     }
 
@@ -87,14 +87,13 @@ impl Data {
         let first = &self.directories()[0];
         let (has_old_data, is_mount) = match self {
             Self::Mounted(_) => (is_occupied(first), config.mount.path == *first),
-            Self::Linked(all) => {
-                let is_mount = all.iter().all(|directory| {
-                    links(&config.units).contains(directory) || binds(&config.units).contains(directory)
-                });
+            Self::Bound(all) => {
+                let bound = binds(&config.units);
+                let is_mount = all.iter().all(|directory| bound.contains(directory));
                 // At the path of a bound or set-aside directory there is a new local one, which is not the old data.
-                let is_replaced = binds(&config.units).contains(first) || (is_begun && aside(first).exists());
+                let is_replaced = bound.contains(first) || (is_begun && aside(first).exists());
                 (
-                    !is_replaced && is_linked(first, &config.mount.path).is_err() && first.is_dir(),
+                    !is_replaced && !is_linked(first, &config.mount.path) && first.is_dir(),
                     is_mount,
                 )
             }
@@ -110,7 +109,7 @@ impl Data {
 
     /// Creates the directories above the copies.
     pub(crate) fn create_parents(&self, mount: &Path) -> Result<()> {
-        let Self::Linked(directories) = self else { return Ok(()) };
+        let Self::Bound(directories) = self else { return Ok(()) };
         directories.iter().try_for_each(|directory| {
             let what = || format!("creating the directories above the copy of {}", escape::path(directory));
             parents::create_parents(mount, directory).with_context(what)
@@ -143,7 +142,7 @@ impl Data {
         let name = quoted(directory);
         let kept = quoted(&aside(directory));
         let release = match self {
-            Self::Linked(_) => format!(
+            Self::Bound(_) => format!(
                 "mv -T {name} {}",
                 quoted(Path::new(&format!("{}.unused", directory.display())))
             ),

@@ -24,7 +24,7 @@ pub(crate) use self::copies::install;
 use self::files::{Disk, File, Source};
 use self::text::Obstacle;
 use self::usage::Usage;
-use crate::local_directories::{binds, links};
+use crate::local_directories::binds;
 use crate::services;
 
 /// FusionPBX's installer writes its password for the database into these nightly jobs.
@@ -62,7 +62,7 @@ impl Server {
         if commands.any(|(_, words)| words[0].ends_with("/freepbx/crontab.sh")) {
             of_profile.extend(["/var/spool/cron/crontabs/asterisk", "/var/spool/cron/asterisk"].map(PathBuf::from));
         }
-        let directories = binds(units).into_iter().chain(links(units));
+        let directories = binds(units).into_iter();
         Some(Self {
             disk: Disk::new("/".into(), directories.chain([config.mount.path.clone()]).collect()),
             of_profile,

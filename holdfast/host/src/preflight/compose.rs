@@ -13,13 +13,7 @@ pub fn remarks(config: &Config, unit: &Unit) -> Option<Remarks> {
     let (UnitControl::Compose(compose), mount) = (&unit.control, &config.mount.path) else {
         return None;
     };
-    let replicated = Vec::from_iter(
-        config
-            .units
-            .iter()
-            .flat_map(|it| it.links.iter().chain(&it.binds))
-            .cloned(),
-    );
+    let replicated = Vec::from_iter(config.units.iter().flat_map(|it| &it.binds).cloned());
     if replicated.iter().chain([mount]).any(|it| compose.file.starts_with(it)) {
         return None;
     }

@@ -61,9 +61,12 @@ fn links_become_binds_and_then_updates_stops_and_versions_work() {
     assert!(migrated.contains("/etc/cron.d/copy, line 1"));
     sh(n1, "grep 'if-active.*rsync' /etc/cron.d/copy");
     sh(n2, "grep 'if-active.*rsync' /etc/cron.d/holdfast-copy");
+    // The migration has created a bind, although its file of units has the key `links`.
+    sh(n1, "test ! -L /var/lib/pbx; holdfast wait; mountpoint /var/lib/pbx");
+    a_site_with_links_serves([n1, n2, n3]);
     sh(
         n1,
-        "test -L /var/lib/pbx; holdfast wait; holdfast migrate --from-links --yes; mountpoint /var/lib/pbx",
+        "holdfast migrate --from-links --yes; test ! -L /var/lib/pbx; mountpoint /var/lib/pbx",
     );
     assert!(sh(n1, "holdfast migrate --from-links --yes").contains("Nothing was changed"));
     wait_ok(n1);
@@ -74,6 +77,38 @@ fn links_become_binds_and_then_updates_stops_and_versions_work() {
     let active = active(&machines);
     a_held_service_is_not_thawed_for_good(&machines, active);
     another_version_serves_only_when_it_is_accepted(active, if active.name() == "n1" { n3 } else { n1 });
+}
+
+/// Gives the site the key and the symbolic links of a migration by 0.5.0. The PBX then runs on n2, and again on n1.
+fn a_site_with_links_serves([n1, n2, n3]: [&Machine; 3]) {
+    sh(
+        n1,
+        "cd /etc/holdfast; sed -i 's/^binds = /links = /' holdfast.toml; grep '^links = ' holdfast.toml
+        holdfast config apply",
+    );
+    replace_with_link(n2);
+    replace_with_link(n3);
+    wait_ok(n1);
+    sh(n1, "holdfast switchover n2");
+    wait_output(n2, "tail -n 1 /srv/holdfast/var/lib/pbx/starts", "n2");
+    replace_with_link(n1);
+    wait_ok(n2);
+    sh(n2, "holdfast switchover n1");
+    wait_output(n1, "tail -n 1 /srv/holdfast/var/lib/pbx/starts", "n1");
+    wait_ok(n1);
+    sh(n1, "test -L /var/lib/pbx");
+}
+
+fn replace_with_link(standby: &Machine) {
+    wait_output(standby, IS_LOCAL, "local");
+    sh(
+        standby,
+        "cd /var/lib; if test -e pbx.before-holdfast; then rmdir pbx; else mv pbx pbx.before-holdfast; fi
+        ln -s /srv/holdfast/var/lib/pbx pbx",
+    );
+    // The agent takes the condition of the bind out of the service's drop-in, and reloads systemd.
+    let is_reloaded = "systemctl cat pbx | grep -q MountPoint=/var/lib/pbx || systemctl show -p NeedDaemonReload pbx";
+    wait_output(standby, is_reloaded, "NeedDaemonReload=no");
 }
 
 fn a_standby_is_updated_and_starts_nothing(active: &Machine, standby: &Machine) {

@@ -1,8 +1,7 @@
 //! Binds the replicated directories over the local ones while this node is active.
 //!
 //! A *bind* is a directory in a unit's `binds`. Each node has it as a real local directory, and the active node mounts
-//! the same path below Holdfast's mount over it. A path in a unit's `links` is a symbolic link into the mount instead.
-//! See `docs/migrate.md`.
+//! the same path below Holdfast's mount over it. See `docs/migrate.md`.
 
 use std::fs;
 use std::io;
@@ -67,14 +66,10 @@ impl Binds {
             .any(|directory| path.starts_with(directory))
     }
 
-    /// Returns the links and binds of all units.
+    /// Returns the binds of all units.
     pub(crate) fn replicated(&self) -> Vec<PathBuf> {
         let units = self.units.lock();
-        units
-            .iter()
-            .flat_map(|unit| unit.links.iter().chain(&unit.binds))
-            .cloned()
-            .collect()
+        units.iter().flat_map(|unit| &unit.binds).cloned().collect()
     }
 
     /// Returns the binds of these units, without those that are still links, each with its unit's name.
@@ -82,9 +77,7 @@ impl Binds {
         let units = self.units.lock().clone();
         let chosen = units.iter().filter(|unit| is_chosen(unit));
         let all = chosen.flat_map(|unit| unit.binds.iter().map(|path| (unit.name.clone(), path.clone())));
-        // Unlike most calls, `readlink` asks nothing of a mount that hangs.
-        all.filter(|(_, path)| fs::read_link(path).is_err() || is_linked(path, &self.mount).is_err())
-            .collect()
+        all.filter(|(_, path)| !is_linked(path, &self.mount)).collect()
     }
 
     /// Returns the binds of the chosen units that are not mounted, each with its unit's name.

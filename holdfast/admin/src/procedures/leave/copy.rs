@@ -1,6 +1,6 @@
 //! The local copy of the replicated data that `holdfast leave` makes, and later puts in the place of that data.
 //!
-//! Each directory in the units' `binds` or `links` has its own copy, and the rest of the mount has one more. A copy is
+//! Each directory in the units' `binds` has its own copy, and the rest of the mount has one more. A copy is
 //! made next to its directory, or below the directory that the operator names with `--to`.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use holdfast_config::preflight::files::existing_ancestor;
 use holdfast_config::{Config, link_target};
 use holdfast_health::status::words;
-use holdfast_host::local_directories::{binds, links};
+use holdfast_host::local_directories::binds;
 use holdfast_host::{leaving, mounts};
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
@@ -31,7 +31,7 @@ const UNSUITABLE: [&str; 5] = ["/home", "/root", "/run", "/tmp", "/var/tmp"];
 #[derive(Serialize, Deserialize)]
 pub(super) struct LocalCopy {
     mount: PathBuf,
-    /// The directories in the units' `binds` and `links`.
+    /// The directories in the units' `binds`.
     directories: Vec<PathBuf>,
     /// The directories in the units' `keep_local` over which this node's own files are mounted. Those files are copied
     /// instead of the replicated ones.
@@ -77,7 +77,7 @@ impl LocalCopy {
     }
 
     fn directories_of(config: &Config) -> Vec<PathBuf> {
-        links(&config.units).union(&binds(&config.units)).cloned().collect()
+        Vec::from_iter(binds(&config.units))
     }
 
     /// Returns true if the configuration still has the mount path and the directories for which the copy was planned.

@@ -8,10 +8,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use holdfast_config::{Config, edit, text};
+use holdfast_config::{Config, Unit, edit, text};
 use holdfast_health::status::Key;
 use holdfast_health::status::view::Cluster;
-use holdfast_host::local_directories::{binds, links, list};
+use holdfast_host::local_directories::{binds, list};
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_system::escape;
 
@@ -37,13 +37,18 @@ pub fn add_directories(cx: &Context<'_>, directories: Vec<PathBuf>, accept: bool
     change(cx, directories, accept, false)
 }
 
+/// Returns true if a unit lists a directory under the key `links`.
+pub fn lists_links(units: &[Unit]) -> bool {
+    units.iter().any(|unit| !unit.links.is_empty())
+}
+
 fn ensure_addable(config: &Config, directories: &[PathBuf]) -> Result<()> {
     ensure!(
         !config.units.is_empty(),
         "the cluster has no PBX yet. Migrate it without --add"
     );
     ensure!(
-        links(&config.units).is_empty(),
+        !lists_links(&config.units),
         "the cluster has links. Run `holdfast migrate --from-links` first"
     );
     for directory in directories {
@@ -82,12 +87,12 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
     if !has_links {
         ensure_addable(&config, &discovered)?;
     }
-    let present: Vec<_> = links(&config.units).into_iter().chain(binds(&config.units)).collect();
+    let present = Vec::from_iter(binds(&config.units));
     let outside = discovered
         .into_iter()
         .filter(|directory| !directory.starts_with(&config.mount.path));
-    let all = Data::Linked(present.clone()).with(outside.collect());
-    let added = Data::Linked(
+    let all = Data::Bound(present.clone()).with(outside.collect());
+    let added = Data::Bound(
         all.directories()
             .iter()
             .filter(|directory| !present.contains(directory))
@@ -102,14 +107,13 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
         cx.say("The cluster replicates that already. Nothing was changed.");
         return Ok(Ended::Unchanged);
     }
-    if has_links && !present.iter().any(|path| path.is_symlink()) && links(&config.units).is_empty() {
+    if has_links && !present.iter().any(|path| path.is_symlink()) && !lists_links(&config.units) {
         cx.say("The cluster has no links. Nothing was changed.");
         return Ok(Ended::Unchanged);
     }
     if !added.directories().is_empty() {
         cx.say(&format!("The cluster also takes in {}.", added.names(Path::to_owned)));
     }
-    let (text, _) = edit::with_links_as_binds(&config.file, &text::read(&config.file)?)?;
     // The peers compare this list with their own directories, to find files that the new binds would hide.
     let mut files = if accept { Vec::new() } else { list(added.directories()) };
     if files.iter().map(|file| file.path.len() + 16).sum::<usize>() > LISTED_BYTES_MAX {
@@ -119,7 +123,7 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
         files.clear();
     }
     let request = MigrateRequest {
-        text: edit::with_binds(&config.file, &text, added.directories())?.0,
+        text: edit::with_binds(&config.file, &text::read(&config.file)?, added.directories())?.0,
         files,
         ..MigrateRequest::default()
     };

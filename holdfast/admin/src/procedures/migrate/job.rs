@@ -455,7 +455,7 @@ impl Job {
         }
         let election = match self.data {
             Data::Mounted(_) => 2 * config.timers.tick * config.timers.election_ticks + DAEMON_RESTART,
-            Data::Linked(_) => Duration::ZERO,
+            Data::Bound(_) => Duration::ZERO,
         };
         Ok(self.pass_time + 3 * began.elapsed() + AGENT_RESTART + election)
     }
@@ -574,8 +574,7 @@ impl Job {
     fn is_configured(&self, cx: &Context<'_>) -> bool {
         holdfast_config::load_without_keys(&cx.config_file).is_ok_and(|Config { units, .. }| {
             let is_bound = |directory| holdfast_host::local_directories::binds(&units).contains(directory);
-            let is_converted = holdfast_host::local_directories::links(&units).is_empty()
-                && self.data.directories().iter().all(is_bound);
+            let is_converted = !super::lists_links(&units) && self.data.directories().iter().all(is_bound);
             !units.is_empty() && (is_converted || !self.is_conversion)
         })
     }

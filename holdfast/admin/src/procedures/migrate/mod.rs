@@ -21,10 +21,9 @@ use holdfast_host::procedures::OLD_MIGRATION_MARKER;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_system::escape;
 
-pub use self::conversion::add_directories;
-pub use self::conversion::convert_links;
 #[cfg(test)]
 pub(super) use self::conversion::procedure as conversion;
+pub use self::conversion::{add_directories, convert_links, lists_links};
 pub(super) use self::job::Job;
 pub(super) use self::steps::Plan;
 use super::session::Session;

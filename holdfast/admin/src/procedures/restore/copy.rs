@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_host::local_directories::{binds, links};
+use holdfast_host::local_directories::binds;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 use rustix::fs::RenameFlags;
@@ -34,7 +34,7 @@ impl Get<'_> {
         active_here(&cx.status()?)?;
         let config = cx.config()?;
         let name = escape::path(self.path);
-        let directories = Vec::from_iter(binds(&config.units).into_iter().chain(links(&config.units)));
+        let directories = Vec::from_iter(binds(&config.units));
         // The path may lead through symbolic links, and may no longer exist.
         let resolved = holdfast_system::safe_path::resolve(self.path).ok();
         let relative = (resolved.iter().map(PathBuf::as_path).chain([self.path]))

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use holdfast_admin::profile::Profile;
 use holdfast_config::Config;
-use holdfast_host::local_directories::{binds, links};
+use holdfast_host::local_directories::binds;
 
 use crate::migrate::discovery::{Discovery, Questions};
 
@@ -20,7 +20,7 @@ fn discovery<'a>(future: &Config, profile: &'a Profile) -> Discovery<'a> {
 /// Returns the directories that a migration with this profile would replicate. It leaves out those that overlap a
 /// replicated one, or that a unit accepts as local.
 pub(super) fn new_directories(future: &Config, profile: &Profile, new_binds: &[PathBuf]) -> Result<Vec<PathBuf>> {
-    let mut replicated: Vec<_> = binds(&future.units).into_iter().chain(links(&future.units)).collect();
+    let mut replicated = Vec::from_iter(binds(&future.units));
     replicated.push(future.mount.path.clone());
     let is_settled = |directory: &Path| {
         let overlaps = |known: &PathBuf| directory.starts_with(known) || known.starts_with(directory);

@@ -72,7 +72,7 @@ pub(super) struct Settings {
     /// The path of Docker's socket.
     pub socket: String,
     pub mount: PathBuf,
-    /// The links and binds of all units.
+    /// The binds of all units.
     pub replicated: Vec<PathBuf>,
     /// The directory for the files that override the compose file.
     pub run: PathBuf,
