@@ -14,10 +14,9 @@ use holdfast_system::escape;
 
 use crate::check::to_ms;
 use crate::error::ConfigError;
-use crate::limits::{FILE_BYTES_MAX, FINDINGS_MAX};
+use crate::limits::FINDINGS_MAX;
 use crate::quantity::Quantity;
-use crate::text::{self, Decoded};
-use crate::{key, raw, syntax, types};
+use crate::{key, raw, syntax, text, types};
 
 pub(crate) struct Document {
     pub(crate) file: PathBuf,
@@ -52,23 +51,18 @@ impl Document {
         let bytes = text::read_bytes(path).map_err(unreadable)?;
         // The path is made absolute so that relative TLS paths still work after a change of directory.
         let file = std::path::absolute(path).map_err(unreadable)?;
-        Ok(Self::new(file, text::decode_noting_guesses(&bytes)))
+        Ok(Self::new(file, &bytes))
     }
 
     /// Parses `text` as if it were the contents of `file`. The file is not read.
     pub(crate) fn of(file: &Path, text: &str) -> Self {
-        let is_too_large = text.len() > FILE_BYTES_MAX;
-        let bytes = if is_too_large { &[] } else { text.as_bytes() };
-        let mut document = Self::new(file.to_path_buf(), text::decode_noting_guesses(bytes));
-        if is_too_large {
-            document.table = None;
-            document.syntax_error(1, "syntax", &text::too_large().to_string());
-        }
-        document
+        Self::new(file.to_path_buf(), text.as_bytes())
     }
 
-    fn new(file: PathBuf, Decoded { text, guessed }: Decoded) -> Self {
-        let parsed = syntax::parse(&text);
+    fn new(file: PathBuf, bytes: &[u8]) -> Self {
+        let text = text::decode(bytes);
+        let form = text::check_size(bytes).and_then(|()| text::check_form(&text));
+        let parsed = form.as_ref().map(|()| syntax::parse(&text)).unwrap_or_default();
         let document = Self {
             file,
             table: parsed.table,
@@ -77,24 +71,12 @@ impl Document {
             text,
             errors: RefCell::default(),
         };
+        if let Err(error) = form {
+            document.syntax_error(1, "syntax", &error.to_string());
+        }
         for mistake in parsed.mistakes {
             document.syntax_error(document.line_at(mistake.offset), &mistake.key, &mistake.message);
             document.ignore(&mistake.key);
-        }
-        // A character whose encoding had to be guessed is harmless in a comment. In a path or a command it would name
-        // the wrong file.
-        let has_guess = |extent: &std::ops::Range<usize>| {
-            let next = guessed.get(guessed.partition_point(|offset| *offset < extent.start));
-            next.is_some_and(|offset| extent.contains(offset))
-        };
-        let in_values = parsed.strings.iter().filter(|(_, extent)| has_guess(extent));
-        let in_keys = document.offsets.iter().filter(|(key, offset)| {
-            !key.is_ascii() && has_guess(&(**offset..**offset + key.len() - key.find('"').unwrap_or(0)))
-        });
-        for key in in_values.map(|(key, _)| key).chain(in_keys.map(|(key, _)| key)) {
-            let message = "expected UTF-8 text; got bytes in another encoding, which only comments may have. \
-                           Save the file as UTF-8";
-            document.syntax_error(document.line_of(key), key, message);
         }
         document
     }

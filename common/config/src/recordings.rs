@@ -200,7 +200,7 @@ impl AccessKey {
     /// only one, or else `[default]`.
     fn parse(text: &str, profile: Option<&str>) -> Option<Self> {
         let (mut section, mut profiles) = ("default", std::collections::BTreeMap::<_, Vec<_>>::new());
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+        let lines = text.lines().map(str::trim);
         for line in lines.filter(|line| !line.starts_with(['#', ';'])) {
             if let Some(rest) = line.strip_prefix('[') {
                 section = rest.split(']').next()?.trim().trim_start_matches("profile ").trim();
@@ -263,7 +263,8 @@ impl Archive {
                  archive.credentials_profile selects another profile",
                 self.credentials_profile.as_deref().unwrap_or("default")
             );
-            let text = String::from_utf8(read_private(key, path)?).unwrap_or_default();
+            let text = read_private(key, path)?;
+            crate::text::check_intact(&text, &['#', ';']).map_err(|error| FileError::new(key, path, error))?;
             AccessKey::parse(&text, self.credentials_profile.as_deref())
                 .ok_or_else(|| FileError::new(key, path, problem))
         };

@@ -85,7 +85,7 @@ pub struct Redactor {
 /// Returns the forms in which a log may show a value. A very short value has none, because it would match almost
 /// anywhere.
 fn forms_of(secret: &str) -> Vec<String> {
-    let secret = secret.trim_matches(|c: char| c.is_whitespace() || "\"'\u{feff}".contains(c));
+    let secret = secret.trim_matches(|c: char| c.is_whitespace() || "\"'".contains(c));
     if secret.len() < 4 {
         return Vec::new();
     }

@@ -7,18 +7,17 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::limits::NESTING_MAX;
-use crate::{key, nesting};
+use crate::{key, nesting, text};
 
 /// A file with more wrong lines than this is probably not a configuration.
 const WRONG_LINES_MAX: usize = 10;
 
+#[derive(Default)]
 pub(crate) struct Parsed {
     /// `None` if parsing could not continue after a mistake.
     pub(crate) table: Option<toml::Table>,
     /// The offset of each key and list element.
     pub(crate) offsets: HashMap<String, usize>,
-    /// The key and the extent of each string.
-    pub(crate) strings: Vec<(String, Range<usize>)>,
     pub(crate) mistakes: Vec<Mistake>,
 }
 
@@ -61,11 +60,9 @@ pub(crate) fn parse(text: &str) -> Parsed {
         // Overwrite the wrong line with spaces and parse again. The offsets of the other lines stay the same.
         text.replace_range(extent.clone(), &" ".repeat(extent.len()));
     };
-    Parsed {
-        mistakes,
-        table,
-        ..locate(&text)
-    }
+    let mut parsed = Parsed { table, ..locate(&text) };
+    parsed.mistakes.splice(..0, mistakes);
+    parsed
 }
 
 fn line_around(text: &str, offset: usize) -> Range<usize> {
@@ -100,6 +97,8 @@ fn explain(parser_message: &str, line: &str, is_assignment: bool) -> String {
         "each key and each [table] only once; this one is a duplicate".to_owned()
     } else if line.contains(['“', '”', '„', '‘', '’']) {
         "straight quotes, as in name = \"pbx\", and no typographic ones".to_owned()
+    } else if line.contains(char::REPLACEMENT_CHARACTER) && !line.contains('#') {
+        return text::UNDECODABLE.to_owned();
     } else if let Some(odd) = line.chars().find(|c| is_invisible(*c)) {
         format!(
             "only spaces and tabs, not the invisible character U+{:04X}",
@@ -122,14 +121,9 @@ fn is_invisible(c: char) -> bool {
     !matches!(c, ' ' | '\t') && (c.is_whitespace() || c.is_control() || matches!(c, '\u{200b}' | '\u{feff}'))
 }
 
-/// Finds the positions of the keys and strings. The result is empty if the text is not valid TOML.
+/// Finds the positions of the keys and of undecodable values. The result is empty if the text is not valid TOML.
 fn locate(text: &str) -> Parsed {
-    let mut parsed = Parsed {
-        table: None,
-        offsets: HashMap::new(),
-        strings: Vec::new(),
-        mistakes: Vec::new(),
-    };
+    let mut parsed = Parsed::default();
     if let Ok(root) = DeTable::parse(text) {
         locate_entries("", root.get_ref(), &mut parsed);
     }
@@ -146,8 +140,16 @@ fn locate_value(key: String, offset: usize, value: &Spanned<DeValue<'_>>, parsed
     // Each key contains a copy of its parent's name, so a very long name could use gigabytes of memory. No valid table
     // has a name above this limit.
     const PARENT_BYTES_MAX: usize = 100;
+    // Undecodable bytes are harmless in a comment. In a path or a command they would name the wrong file.
+    let string = value.get_ref().as_str().unwrap_or("");
+    if key.contains(char::REPLACEMENT_CHARACTER) || string.contains(char::REPLACEMENT_CHARACTER) {
+        parsed.mistakes.push(Mistake {
+            offset,
+            key: key.clone(),
+            message: text::UNDECODABLE.to_owned(),
+        });
+    }
     match value.get_ref() {
-        DeValue::String(_) => parsed.strings.push((key.clone(), value.span())),
         _ if key.len() > PARENT_BYTES_MAX => {}
         DeValue::Table(table) => locate_entries(&key, table, parsed),
         DeValue::Array(array) => {

@@ -10,7 +10,7 @@
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use holdfast_config::tls_files::{End, first_end};
-use holdfast_config::{Cluster, Config, Node, edit, settings, text};
+use holdfast_config::{Cluster, Config, Node, atomic_file, edit, settings, text};
 use holdfast_fuse_mount::{ClassRule, SharedClasses};
 use holdfast_host::{files, profiles};
 use holdfast_monitoring::cadence::next_turn;
@@ -394,14 +394,14 @@ impl Live {
         cluster.nodes = changed.nodes.iter().map(node).collect::<Result<_, _>>()?;
         cluster.revision = changed.revision;
         let text = edit::with_places(&file, &cluster)?;
-        let original = text::read(&file).with_context(|| format!("reading {}", file.display()))?;
-        if original == text {
+        let original = text::read_bytes(&file).with_context(|| format!("reading {}", file.display()))?;
+        if text::decode(&original) == text {
             return Ok(());
         }
         edit::replace(&file, &text).with_context(|| format!("writing {}", file.display()))?;
         self.reload_with_stamp(&mut one_at_a_time);
         let Some((why, _)) = self.fault() else { return Ok(()) };
-        edit::replace(&file, &original).with_context(|| format!("restoring {}", file.display()))?;
+        atomic_file::rewrite(&file, &original).with_context(|| format!("restoring {}", file.display()))?;
         self.reload_with_stamp(&mut one_at_a_time);
         bail!(
             "{} is unchanged, because the change would make it invalid: {why}",

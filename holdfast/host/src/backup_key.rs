@@ -18,11 +18,11 @@ fn destination(repository: &str) -> Option<String> {
     })
 }
 
-fn private(path: &Path, contents: String) -> SharedFile {
+fn private(path: &Path, contents: Vec<u8>) -> SharedFile {
     SharedFile {
         path: path.to_string_lossy().into_owned(),
         mode: 0o600,
-        contents: contents.into(),
+        contents,
     }
 }
 
@@ -69,7 +69,7 @@ fn named_by(options: &str, home: &Path) -> Vec<SharedFile> {
         in_home.map_or(PathBuf::from(&path), |rest| home.join(rest))
     };
     let paths = values("identityfile").map(expand).chain([home.join(".ssh/config")]);
-    let read = |path: PathBuf| Some(private(&path, text::read(&path).ok()?));
+    let read = |path: PathBuf| Some(private(&path, text::read_bytes(&path).ok()?));
     let mut found = Vec::from_iter(paths.filter(|path| path.is_absolute()).filter_map(read));
 
     let host = match (
@@ -89,7 +89,7 @@ fn named_by(options: &str, home: &Path) -> Vec<SharedFile> {
         lists
             .last()
             .filter(|_| !keys.is_empty())
-            .map(|list| private(list, keys)),
+            .map(|list| private(list, keys.into_bytes())),
     );
     found
 }

@@ -47,9 +47,9 @@ fn reload() -> Result<()> {
     Ok(systemctl::run(&["daemon-reload"]).map(drop)?)
 }
 
-pub(crate) fn write_file(file: &Path, text: &str, mode: u32) -> Result<()> {
+pub(crate) fn write_file(file: &Path, contents: &(impl AsRef<[u8]> + ?Sized), mode: u32) -> Result<()> {
     fs::create_dir_all(file.with_file_name(""))
-        .and_then(|()| atomic_file::write(file, text.as_bytes(), mode))
+        .and_then(|()| atomic_file::write(file, contents.as_ref(), mode))
         .with_context(|| format!("writing {}", escape::path(file)))
 }
 

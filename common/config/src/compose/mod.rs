@@ -56,7 +56,9 @@ impl Compose {
     /// Fails if Compose must not be run on the project, because the aliases in one of its `files` expand too far. Compose
     /// itself reports a file that cannot be read.
     pub fn check_aliases(&self) -> Result<(), String> {
-        let is_refused = |file: &PathBuf| crate::text::read(file).is_ok_and(|text| aliases::expand_too_far(&text));
+        let is_refused = |file: &PathBuf| {
+            crate::text::read_bytes(file).is_ok_and(|bytes| aliases::expand_too_far(&crate::text::decode(&bytes)))
+        };
         match self.files().into_iter().filter(|file| file.is_file()).find(is_refused) {
             Some(file) => Err(format!(
                 "the YAML aliases in {file:?} expand to more than {} MiB, which is the limit; nest them less",

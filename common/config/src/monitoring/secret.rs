@@ -6,6 +6,8 @@ use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::text;
+
 /// The maximum number of bytes that are read from a file. It is far more than a bundle of CA certificates needs.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const SECRET_BYTES_MAX: usize = 4096;
@@ -44,10 +46,11 @@ impl Secret {
         &self.0
     }
 
-    /// Reads a file of one line. Surrounding white space and a byte order mark are ignored.
+    /// Reads a file of one line. Surrounding white space is ignored.
     pub(super) fn read(key: &'static str, path: &Path) -> Result<Self, FileError> {
-        let text = String::from_utf8(read_private(key, path)?).unwrap_or_default();
-        let text = text.trim_start_matches('\u{feff}').trim();
+        let text = read_private(key, path)?;
+        text::check_intact(&text, &[]).map_err(|error| FileError::new(key, path, error))?;
+        let text = text.trim();
         if text.is_empty() || text.len() > SECRET_BYTES_MAX || text.contains(char::is_control) {
             let problem = "expected one line of text, such as the output of `openssl rand -hex 32`";
             return Err(FileError::new(key, path, problem));
@@ -56,8 +59,8 @@ impl Secret {
     }
 }
 
-/// Reads a regular file, without a leading byte order mark.
-pub(super) fn read(key: &'static str, path: &Path) -> Result<Vec<u8>, FileError> {
+/// Reads a regular text file.
+pub(super) fn read(key: &'static str, path: &Path) -> Result<String, FileError> {
     let failed = |error| FileError::new(key, path, format_args!("cannot read the file: {error}"));
     // Opening a FIFO would block.
     if !fs::metadata(path).map_err(failed)?.is_file() {
@@ -66,15 +69,16 @@ pub(super) fn read(key: &'static str, path: &Path) -> Result<Vec<u8>, FileError>
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(failed)?;
     file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(failed)?;
-    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+    let text = text::decode(&bytes);
+    text::check_form(&text).map(|()| text).map_err(failed)
 }
 
 /// Reads a file as `read` does, but refuses a file that every user can access.
-pub(crate) fn read_private(key: &'static str, path: &Path) -> Result<Vec<u8>, FileError> {
-    let bytes = read(key, path)?;
+pub(crate) fn read_private(key: &'static str, path: &Path) -> Result<String, FileError> {
+    let text = read(key, path)?;
     if fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o007 != 0) {
         let problem = "every user can access this secret; restrict it with `chmod o= FILE`";
         return Err(FileError::new(key, path, problem));
     }
-    Ok(bytes)
+    Ok(text)
 }

@@ -91,7 +91,7 @@ impl WebTls {
     fn open(&self) -> Result<(Arc<ServerConfig>, Vec<u8>), FileError> {
         let chain = certificates("web.cert", &self.cert)?;
         let own = chain[0].to_vec();
-        let key = PrivateKeyDer::from_pem_slice(text::decode_pem(&read_private("web.key", &self.key)?).as_bytes())
+        let key = PrivateKeyDer::from_pem_slice(text::normalize_pem(&read_private("web.key", &self.key)?).as_bytes())
             .map_err(|_| FileError::new("web.key", &self.key, "expected a private key in PEM format"))?;
         let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
@@ -107,7 +107,7 @@ impl WebTls {
 /// Reads a PEM file with at least one certificate.
 pub(crate) fn certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let found: Result<Vec<_>, _> =
-        CertificateDer::pem_slice_iter(&text::decode_pem(&read(key, path)?).into_bytes()).collect();
+        CertificateDer::pem_slice_iter(&text::normalize_pem(&read(key, path)?).into_bytes()).collect();
     let found = found.ok().filter(|found| !found.is_empty());
     found.ok_or_else(|| FileError::new(key, path, "expected a certificate in PEM format"))
 }

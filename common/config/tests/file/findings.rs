@@ -5,7 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use holdfast_config::limits::{FILE_BYTES_MAX, FINDINGS_MAX, UNITS_MAX};
-use holdfast_config::{Review, Severity, load};
+use holdfast_config::{Review, Severity, load, text};
 
 use crate::folder::{Folder, GOOD};
 
@@ -120,9 +120,8 @@ fn durations_and_sizes_may_have_units() {
 fn every_common_encoding_gives_the_same_configuration() {
     let folder = Folder::good();
     let expected = load(&folder.config()).unwrap();
-    let encodings: [fn(&str) -> Vec<u8>; 5] = [
+    let encodings: [fn(&str) -> Vec<u8>; 4] = [
         |text| format!("\u{feff}{}", text.replace('\n', "\r\n")).into_bytes(),
-        |text| text.replace('\n', "\r").into_bytes(),
         |text| {
             format!("\u{feff}{text}")
                 .encode_utf16()
@@ -145,13 +144,49 @@ fn every_common_encoding_gives_the_same_configuration() {
         }
         assert_eq!(load(&folder.config()).unwrap(), expected);
     }
-    fs::write(
-        folder.config(),
-        [GOOD.as_bytes(), b"[store]\npath = \"/srv/b\xfcro\"\n"].concat(),
-    )
-    .unwrap();
-    let refused = load(&folder.config()).unwrap_err().to_string();
-    assert!(refused.contains(":42: store.path: expected UTF-8"), "{refused}");
+}
+
+#[test]
+fn a_file_that_cannot_be_read_as_text_is_refused_with_the_cause() {
+    let folder = Folder::good();
+    let with = |more: &[u8]| [GOOD.as_bytes(), more].concat();
+    for (bytes, cause) in [
+        (
+            with(b"[store]\npath = '/srv/b\xfcro'\n"),
+            ":42: store.path: expected UTF-8",
+        ),
+        (with(b"[store]\nb\xfcro = 1\n"), ":42: syntax: expected UTF-8"),
+        (
+            GOOD.bytes().flat_map(|byte| [byte, 0]).collect(),
+            "UTF-16 without a byte order mark",
+        ),
+        (GOOD.replace('\n', "\r").into_bytes(), "only carriage returns"),
+    ] {
+        fs::write(folder.config(), &bytes).unwrap();
+        let refused = load(&folder.config()).unwrap_err().to_string();
+        assert!(refused.contains(cause), "{refused}");
+        // `holdfast config apply` and the edits decode the file first, and check the text later.
+        assert!(
+            !Review::of_text(&folder.config(), &text::decode(&bytes))
+                .findings()
+                .is_empty()
+        );
+    }
+}
+
+#[test]
+fn a_password_is_never_read_as_another_one() {
+    let folder = Folder::good();
+    let read = |bytes: &[u8], comment_marks: &[char]| {
+        fs::write(folder.path("secret"), bytes).unwrap();
+        text::read_intact(&folder.path("secret"), comment_marks)
+    };
+    assert_eq!(read(b"\xff\xfeb\0\xfc\0", &[]).unwrap(), "bü");
+    for bytes in [&b"#b\xfcro"[..], b"p\0w\0", b"p\rw", "\u{feff}\u{feff}pw".as_bytes()] {
+        assert!(read(bytes, &[]).is_err(), "{bytes:?}");
+    }
+    let refused = read(b"# B\xfcro\nPASSWORD='#\xfc'\n", &['#']).unwrap_err();
+    assert!(refused.to_string().starts_with("line 2: expected UTF-8"), "{refused}");
 }
 
 #[test]

@@ -111,7 +111,7 @@ requires = ["/usr/bin/php"]
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
     #[test]
-    fn any_configuration(argument in "\\PC*", mount in "/[ -~&&[^/.]]{1,20}x", failures in 1u32..100, renew in 50u64..200) {
+    fn any_configuration(argument in "[\\PC&&[^\u{fffd}]]*", mount in "/[ -~&&[^/.]]{1,20}x", failures in 1u32..100, renew in 50u64..200) {
         let folder = Folder::good();
         let mut config = load(&folder.config()).unwrap();
         config.tls.ca = Path::new("/etc/pki/ca.pem").to_path_buf();

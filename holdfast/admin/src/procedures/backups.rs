@@ -86,7 +86,7 @@ pub fn password_in(settings: &str) -> Result<String> {
             .env("SETTINGS", settings)
             .output()?
     } else if let Some(file) = setting("RESTIC_PASSWORD_FILE") {
-        text::read(file.as_ref()).with_context(|| format!("reading {}", escape::path(&file)))?
+        text::read_intact(file.as_ref(), &[]).with_context(|| format!("reading {}", escape::path(&file)))?
     } else {
         setting("RESTIC_PASSWORD").unwrap_or_default()
     };
@@ -165,10 +165,11 @@ impl Job {
                 .any(|directory| path.starts_with(directory)),
             "the repository must be outside the replicated data and the store"
         );
-        let read = |file: &Path| text::read(file).with_context(|| format!("reading {}", escape::path(file)));
+        let read =
+            |file: &Path| text::read_intact(file, &[]).with_context(|| format!("reading {}", escape::path(file)));
         let [settings, own] = [SETTINGS_FILE, PASSWORD_FILE].map(|name| config.file.with_file_name(name));
         let earlier = if settings.exists() {
-            read(&settings)?
+            text::read_intact(&settings, &['#']).with_context(|| format!("reading {}", escape::path(&settings)))?
         } else {
             TEMPLATE.to_owned()
         };

@@ -68,7 +68,7 @@ impl Job {
         self.created = setup::missing(cx, &self.files);
         // No file is replaced. A key or the SSH settings of this server may have the name of those for the backups.
         for file in self.files.iter().filter(|file| file.path.contains("/.ssh/")) {
-            if text::read(file.path.as_ref()).is_ok_and(|own| file.contents != own.as_bytes()) {
+            if text::read_bytes(file.path.as_ref()).is_ok_and(|own| file.contents != own) {
                 cx.say(&format!(
                     "WARNING: this server keeps its own {}, which differs from the cluster's. If the backups need that \
                      file, repeat `holdfast backup setup`, which tests every node.",

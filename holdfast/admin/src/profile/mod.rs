@@ -160,7 +160,8 @@ impl Profile {
         }
         let read = |name: &str| {
             let path = Path::new(source).join(name);
-            let text = text::read(&path).with_context(|| format!("reading {}", escape::path(&path)))?;
+            let text =
+                text::read_intact(&path, &['#', ';']).with_context(|| format!("reading {}", escape::path(&path)))?;
             Ok(text.replace("\r\n", "\n"))
         };
         Self::with_base(Layer {

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_admin::procedures::backups::{confirm_password, password_in};
+use holdfast_config::text;
 use holdfast_system::escape;
 
 use crate::local::Target;
@@ -13,7 +14,7 @@ use crate::question;
 pub(super) fn ask(target: &Target) -> Result<bool> {
     let socket = target.resolve()?;
     let file = config_file(target, &socket).with_file_name(holdfast_host::SETTINGS_FILE);
-    let settings = holdfast_config::text::read(&file).with_context(|| format!("reading {}", escape::path(&file)))?;
+    let settings = text::read_intact(&file, &['#']).with_context(|| format!("reading {}", escape::path(&file)))?;
     let password = password_in(&settings).with_context(|| format!("reading {}", escape::path(&file)))?;
     let question = "Enter the backups' password from your copy outside the cluster:";
     Ok(question::ask_for(question, |answer| confirm_password(&password, answer, &socket))?.is_some())

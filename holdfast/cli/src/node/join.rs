@@ -16,7 +16,7 @@ use holdfast_admin::procedures::join;
 use holdfast_config::Config;
 use holdfast_config::edit::{self, Elsewhere};
 use holdfast_config::limits::FILE_BYTES_MAX;
-use holdfast_config::text::read_pem;
+use holdfast_config::text::{check_form, read_pem};
 use holdfast_host::files;
 use holdfast_host::preflight::network::is_local;
 use holdfast_proto::control::{Configuration, JoinToken, SharedFile};
@@ -294,20 +294,19 @@ fn ensure_store_is_empty(store: &Path) -> anyhow::Result<()> {
 /// incomplete token, and two blank lines end input that has none.
 fn read_pasted_token(from: &mut impl BufRead) -> std::io::Result<String> {
     let mut from = from.take(FILE_BYTES_MAX as u64);
+    let mut decoder = encoding_rs::UTF_8.new_decoder();
     let mut token = String::new();
     let mut blank_lines = 0;
     let mut has_text = false;
     while token.lines().count() < token::LINES_MAX && token::decode(&token).is_err() {
-        let mut line = Vec::new();
-        if from.read_until(b'\n', &mut line)? == 0 {
+        let mut bytes = Vec::new();
+        if from.read_until(b'\n', &mut bytes)? == 0 {
             break;
         }
-        // A token is ASCII, so dropping the other bytes reads it from UTF-16 too.
-        let line: String = line
-            .into_iter()
-            .filter(|byte| matches!(byte, 1..128))
-            .map(char::from)
-            .collect();
+        let mut line = String::with_capacity(decoder.max_utf8_buffer_length(bytes.len()).unwrap_or(0));
+        // The capacity suffices for all bytes, and the token's checksum detects any that cannot be decoded.
+        let _ = decoder.decode_to_string(&bytes, &mut line, false);
+        check_form(&line)?;
         // A token from `holdfast setup` is complete in one line.
         if token.is_empty() && Token::find(&line).is_some() {
             return Ok(line);

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use holdfast_config::{Config, Vip, VipAddress, same_network, text};
+use holdfast_config::{Config, Vip, VipAddress, atomic_file, same_network, text};
 use holdfast_system::escape;
 
 use super::edit::{self, Format};
@@ -72,7 +72,7 @@ pub fn remove_vips(config: &Config, vips: &Vip, may_interrupt: bool) -> Result<V
     if let Err(error) = reloads.iter().try_for_each(|(manager, format)| manager.reload(*format)) {
         // The manager still has the VIP, and may refuse the new files at boot too. The old ones keep that in status.
         for (file, kept) in replaced.iter().rev() {
-            holdfast_config::edit::replace(file, &text::read(kept)?)?;
+            atomic_file::rewrite(file, &text::read_bytes(kept)?)?;
         }
         return Err(error.context("the network files keep the VIP, because their reload failed"));
     }
@@ -91,7 +91,7 @@ fn edits(config: &Config, vips: &Vip, vip: &VipAddress) -> Vec<Edit> {
         return Vec::new();
     };
     let plan = |(format, file): (Format, PathBuf)| {
-        let text = edit::without(format, &text::read(&file).ok()?, vip.address, heir)?;
+        let text = edit::without(format, &text::read_intact(&file, &['#', ';']).ok()?, vip.address, heir)?;
         let manager = Manager::of(heir).filter(|_| format != Format::Ifupdown);
         Some(Edit {
             file,
@@ -140,7 +140,7 @@ fn replace(config: &Config, edit: &Edit) -> Result<PathBuf> {
     let copy = compared::place_for_replaced(config)?
         .join(edit.file.strip_prefix("/")?)
         .path();
-    services::write_file(&copy, &text::read(&edit.file)?, 0o600)?;
+    services::write_file(&copy, &text::read_bytes(&edit.file)?, 0o600)?;
     holdfast_config::edit::replace(&edit.file, &edit.text)?;
     if edit.format == Format::NetworkManager {
         // NetworkManager would write its old settings back with the next change. The call fails if it does not run.
