@@ -112,7 +112,7 @@ impl Discovery<'_> {
     pub(super) fn compare_named_files(&self, file: &Path, text: &str) -> Result<(String, Vec<PathBuf>)> {
         let (text, compared) = self.with_named_files(file, text, &[])?;
         let future = holdfast_config::parse_without_keys(file, &text)?;
-        let mut replicated: Vec<PathBuf> = super::replicated(&future.units).into_iter().collect();
+        let mut replicated: Vec<PathBuf> = binds(&future.units).into_iter().collect();
         replicated.push(future.mount.path.clone());
         let is_of_pbx = self.ownership();
         let mut unconfirmed = compared.clone();
@@ -145,7 +145,7 @@ impl Discovery<'_> {
         added: &[PathBuf],
     ) -> Result<(String, Vec<PathBuf>)> {
         let future = holdfast_config::parse_without_keys(file, text)?;
-        let mut replicated: Vec<PathBuf> = super::replicated(&future.units).into_iter().collect();
+        let mut replicated: Vec<PathBuf> = binds(&future.units).into_iter().collect();
         replicated.extend_from_slice(added);
         replicated.push(future.mount.path.clone());
         let common = Common {
