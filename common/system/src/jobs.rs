@@ -66,7 +66,7 @@ fn scan(device: u32) -> Vec<Entry> {
     let entry = |(is_marked, process): (bool, Process)| {
         Some(Entry {
             id: process.id().parse().ok()?,
-            parent: process.parent()?,
+            parent: process.status()?.ppid,
             is_marked,
         })
     };

@@ -5,6 +5,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use procfs::FromRead as _;
+use procfs::process::{Stat, Status};
 use rustix::fs::{AtFlags, CWD, FileType, OFlags, StatxFlags};
 
 use crate::mounts::{self, Mount};
@@ -94,22 +96,14 @@ impl Process {
         self.text("comm").trim().to_owned()
     }
 
-    /// Returns the effective user id.
-    pub fn user(&self) -> Option<u32> {
-        let status = self.text("status");
-        let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
-        ids.split_whitespace().nth(1)?.parse().ok()
+    /// Reading `stat` can wait for a process that is stuck on a mount. Reading `status` cannot.
+    pub fn stat(&self) -> Option<Stat> {
+        Stat::from_file(self.0.join("stat")).ok()
     }
 
-    /// Returns the id of the parent process.
-    pub fn parent(&self) -> Option<i32> {
-        let status = self.text("status");
-        status
-            .lines()
-            .find_map(|line| line.strip_prefix("PPid:"))?
-            .trim()
-            .parse()
-            .ok()
+    pub fn status(&self) -> Option<Status> {
+        // The parser refuses a program's name that is not UTF-8, so it gets the decoded text.
+        Status::from_read(self.text("status").as_bytes()).ok()
     }
 
     pub fn cgroups(&self) -> Cgroups {

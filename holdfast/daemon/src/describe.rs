@@ -25,10 +25,6 @@ pub(crate) fn cluster_status(config: &Config, nodes: Vec<PeerView>) -> ClusterSt
 }
 
 pub(crate) fn resident_bytes() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    statm
-        .split(' ')
-        .nth(1)
-        .and_then(|pages| pages.parse::<u64>().ok())
-        .map_or(0, |pages| pages * rustix::param::page_size() as u64)
+    let sizes = procfs::process::Process::myself().and_then(|process| process.statm());
+    sizes.map_or(0, |pages| pages.resident * procfs::page_size())
 }

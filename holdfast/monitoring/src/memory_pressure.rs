@@ -1,5 +1,8 @@
 //! Tells whether a shortage of memory explains a pause of the daemon.
 
+use procfs::Current as _;
+use procfs::process::Process;
+
 /// This many major page faults of the daemon, each of which is a read from the disk, explain a pause.
 const MAJOR_FAULTS: u64 = 20;
 
@@ -13,20 +16,10 @@ pub(crate) struct MemoryPressure {
 
 impl MemoryPressure {
     pub(crate) fn now() -> Self {
-        let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-        Self::parse(&read("/proc/pressure/memory"), &read("/proc/self/stat"))
-    }
-
-    /// Takes the first `total=` of `/proc/pressure/memory` and the field `majflt` of `/proc/self/stat`.
-    fn parse(pressure: &str, stat: &str) -> Self {
-        let number = |text: Option<&str>| text.and_then(|digits| digits.parse().ok()).unwrap_or(0);
+        let stat = Process::myself().and_then(|process| process.stat());
         Self {
-            stalled_us: number(
-                pressure
-                    .split_whitespace()
-                    .find_map(|field| field.strip_prefix("total=")),
-            ),
-            major_faults: number(stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(9))),
+            stalled_us: procfs::MemoryPressure::current().map_or(0, |pressure| pressure.some.total),
+            major_faults: stat.map_or(0, |stat| stat.majflt),
         }
     }
 
@@ -44,9 +37,9 @@ mod tests {
 
     #[test]
     fn either_counter_explains_a_pause() {
-        let at = |total: u64, faults: u64| {
-            let pressure = format!("some avg10=0.00 total={total}\nfull avg10=0.00 total=1\n");
-            MemoryPressure::parse(&pressure, &format!("7 (a) b) S 1 7 7 0 -1 4194560 900 0 {faults} 0 5"))
+        let at = |stalled_us, major_faults| MemoryPressure {
+            stalled_us,
+            major_faults,
         };
         let later = [at(100_000, 55), at(600_000, 50), at(9, 90)];
         assert_eq!(

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::control::Listener;
 use holdfast_system::processes::Process;
+use procfs::FromReadSI as _;
+use procfs::net::{UdpNetEntries, UdpState};
 use tokio::task::spawn_blocking;
 
 use crate::pbx::units::Runner;
@@ -69,13 +71,14 @@ pub(crate) async fn watch(critical: Vec<Arc<Runner>>, report: impl Fn(Vec<Listen
 /// Lists the listening sockets below the ephemeral ports. `/proc/net/tcp` is not used, because reading it takes
 /// milliseconds. A kernel without IPv6 has no `udp6`.
 fn read_sockets() -> Sockets {
-    let tables =
-        ["udp", "udp6"].map(|table| fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default());
-    let udp = tables
-        .iter()
-        .flat_map(|table| table.lines())
-        .filter_map(parse_udp)
-        .map(|found| (true, found));
+    let read = |name| UdpNetEntries::from_file(format!("/proc/thread-self/net/{name}"), procfs::current_system_info());
+    let udp = ["udp", "udp6"]
+        .into_iter()
+        .flat_map(read)
+        .flat_map(|table| table.0)
+        // An unconnected socket has the state `Close`.
+        .filter(|socket| socket.state == UdpState::Close)
+        .map(|socket| (true, (socket.inode, socket.local_address)));
     let tcp = crate::sockets::scan::tcp_listeners()
         .into_iter()
         .flatten()
@@ -95,25 +98,6 @@ fn read_sockets() -> Sockets {
         .map(listener)
         .filter(|(_, listener)| listener.port < FIRST_EPHEMERAL)
         .collect()
-}
-
-/// Parses a row of `/proc/net/udp`, if it is an unconnected socket.
-fn parse_udp(line: &str) -> Option<(u64, SocketAddr)> {
-    const UNCONNECTED: &str = "07";
-    let fields: Vec<_> = line.split_whitespace().collect();
-    if fields.get(3) != Some(&UNCONNECTED) {
-        return None;
-    }
-    let (address, port) = fields[1].split_once(':')?;
-    let word = |at: usize| Some(u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
-    let address = match address.len() {
-        8 => IpAddr::from(word(0)?),
-        _ => IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(8)?, word(16)?, word(24)?].concat()).ok()?),
-    };
-    Some((
-        fields.get(9)?.parse().ok()?,
-        SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?),
-    ))
 }
 
 /// Returns the inodes of the sockets that these processes have open. Reading the links in `/proc/PID/fd` does not touch

@@ -149,19 +149,14 @@ impl Stream {
 }
 
 /// Returns how many bytes a process and its descendants have read and written.
-fn bytes_moved(pid: &str) -> u64 {
-    let read = |path: &std::path::Path| std::fs::read_to_string(path).unwrap_or_default();
-    let directory = std::path::Path::new("/proc").join(pid);
-    let count = |line: &str| {
-        line.strip_prefix("rchar: ")
-            .or(line.strip_prefix("wchar: "))?
-            .parse::<u64>()
-            .ok()
+fn bytes_moved(pid: u32) -> u64 {
+    let Ok(process) = procfs::process::Process::new(pid.cast_signed()) else {
+        return 0;
     };
-    let own: u64 = read(&directory.join("io")).lines().filter_map(count).sum();
-    let threads = directory.join("task").read_dir().into_iter().flatten().flatten();
-    let children = String::from_iter(threads.map(|thread| read(&thread.path().join("children"))));
-    own + children.split_whitespace().map(bytes_moved).sum::<u64>()
+    let own = process.io().map_or(0, |io| io.rchar + io.wchar);
+    let threads = process.tasks().into_iter().flatten().flatten();
+    let children = threads.filter_map(|thread| thread.children().ok()).flatten();
+    own + children.map(bytes_moved).sum::<u64>()
 }
 
 fn start(program: &mut Program, output: &mut Stream, errors: &mut Stream) -> io::Result<Child> {
@@ -218,7 +213,7 @@ pub(super) fn run(program: &mut Program, handle: &Handle, each_line: EachLine<'_
     let watch = Watch {
         program,
         handle,
-        pid: child.id().to_string(),
+        pid: child.id(),
         exit: &exit,
         began,
     };
@@ -244,7 +239,7 @@ pub(super) fn run(program: &mut Program, handle: &Handle, each_line: EachLine<'_
 struct Watch<'a> {
     program: &'a Program,
     handle: &'a Handle,
-    pid: String,
+    pid: u32,
     exit: &'a OwnedFd,
     began: Duration,
 }
@@ -279,7 +274,7 @@ impl Watch<'_> {
                 return Ok(status);
             }
             if matches!(self.program.limit, Limit::Idle(_)) && now() >= looked + LOOK_EVERY {
-                let total = bytes_moved(&self.pid);
+                let total = bytes_moved(self.pid);
                 looked = now();
                 if total.abs_diff(moved) >= PROGRESS_BYTES_MIN {
                     (since, moved) = (looked, total);

@@ -12,7 +12,7 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 use super::finding::{Check, Finding};
 
 /// The numbers of `SCHED_FIFO` and `SCHED_RR`, as /proc and systemd show them.
-const REAL_TIME: [&str; 2] = ["1", "2"];
+const REAL_TIME: [u32; 2] = [1, 2];
 
 pub(super) fn check(config: &Config) -> Option<Finding> {
     let greedy: Vec<_> = Process::all().filter(can_take_all_cores).collect();
@@ -49,13 +49,10 @@ fn can_take_all_cores(process: &Process) -> bool {
         .into_iter()
         .flatten()
         .flatten();
-    let real_time = threads.map(|entry| Process(entry.path())).filter(|thread| {
-        let stat = thread.text("stat");
-        // The scheduling policy is field 41 of `stat`. The fields after the program's name begin with field 3.
-        let policy = stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(38));
-        policy.is_some_and(|policy| REAL_TIME.contains(&policy))
-    });
-    let ids = real_time.filter_map(|thread| Pid::from_raw(thread.id().parse().ok()?));
+    let real_time = threads
+        .filter_map(|entry| Process(entry.path()).stat())
+        .filter(|thread| thread.policy.is_some_and(|policy| REAL_TIME.contains(&policy)));
+    let ids = real_time.filter_map(|thread| Pid::from_raw(thread.pid));
     let taken: BTreeSet<_> = ids.flat_map(|id| cores(Some(id))).collect();
     !taken.is_empty() && taken.is_superset(&cores(None))
 }
@@ -80,5 +77,5 @@ fn starts_at_real_time_priority(unit: &Unit) -> bool {
     };
     // Empty properties have no value, so a service that is limited to some cores has more than this one.
     let values = systemctl::properties(unit, "CPUSchedulingPolicy,CPUAffinity,AllowedCPUs").unwrap_or_default();
-    matches!(&values[..], [policy] if REAL_TIME.contains(&policy.as_str()))
+    matches!(&values[..], [policy] if policy.parse().is_ok_and(|policy| REAL_TIME.contains(&policy)))
 }

@@ -24,7 +24,7 @@ pub fn users(units: &[Unit], named: &[&str]) -> BTreeSet<u32> {
             users.extend(
                 Process::all()
                     .filter(|process| process.cgroups().contains(service))
-                    .filter_map(|process| process.user()),
+                    .filter_map(|process| Some(process.status()?.euid)),
             );
         }
         users.extend(names.iter().filter_map(|name| Account::User.id(name).ok()?));

@@ -4,7 +4,7 @@
 use anyhow::{Context as _, Result};
 use holdfast_health::status::procedures::Progress;
 use holdfast_host::procedures::Files;
-use holdfast_system::escape;
+use holdfast_system::{escape, processes};
 use serde::{Deserialize, Serialize};
 
 use super::{backups, drill, join, leave, migrate, restart, restore, setup, upgrade};
@@ -73,24 +73,14 @@ impl Process {
         }
     }
 
-    /// Returns a field of the process's `/proc/PID/status`.
-    fn status(self, field: &str) -> Option<String> {
-        let text = std::fs::read_to_string(format!("/proc/{}/status", self.id)).ok()?;
-        Some(
-            text.lines()
-                .find_map(|line| line.strip_prefix(field))?
-                .trim()
-                .to_owned(),
-        )
-    }
-
     /// Returns true if the operator's command has ended, so that the process has got another parent.
     pub(super) fn has_lost_terminal(self) -> bool {
-        self.status("PPid:")
-            .is_some_and(|parent| parent != self.parent.to_string())
+        let status = processes::Process::with_id(self.id).status();
+        status.is_some_and(|status| status.ppid != self.parent)
     }
 
     pub(super) fn is_suspended(self) -> bool {
-        self.status("State:").is_some_and(|state| state.starts_with('T'))
+        let status = processes::Process::with_id(self.id).status();
+        status.is_some_and(|status| status.state.starts_with('T'))
     }
 }

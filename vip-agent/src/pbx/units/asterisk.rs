@@ -146,13 +146,8 @@ fn examine(process: Process) -> Option<Found> {
         "sleep" => true,
         _ => return None,
     };
-    let stat = process.text("stat");
-    // The fields are numbered as in proc_pid_stat(5). The second is the program's name, which may contain spaces.
-    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    let parent = Process::with_id(fields.get(4 - 3)?);
-    let started_at = fields.get(22 - 3)?.parse().ok()?;
-    let has_program = *fields.get(26 - 3)? != "0";
-    let stack = fields.get(28 - 3)?.parse().ok()?;
+    let stat = process.stat()?;
+    let parent = Process::with_id(stat.ppid);
     let script = match parent.program().as_str() {
         "safe_asterisk" => Some(parent),
         // Asterisk forks to run the commands of its dialplan.
@@ -161,12 +156,12 @@ fn examine(process: Process) -> Option<Found> {
         _ => None,
     };
     // The stack's address is not final while a process exits, or is in the middle of executing a program.
-    (has_program && stack != 0 && is_in_own_namespace(&process)).then_some(Found {
+    (stat.startcode != 0 && stat.startstack != 0 && is_in_own_namespace(&process)).then_some(Found {
         process,
         script,
         is_pause,
-        started_at,
-        stack,
+        started_at: stat.starttime,
+        stack: stat.startstack,
     })
 }
 

@@ -37,7 +37,9 @@ pub(super) async fn is_configuring() -> bool {
 /// Returns root's processes of this program, apart from those in containers.
 fn running(program: &str) -> impl Iterator<Item = Process> {
     Process::all().filter(move |process| {
-        process.program() == program && process.user() == Some(0) && process.cgroups().container().is_none()
+        process.program() == program
+            && process.status().is_some_and(|status| status.euid == 0)
+            && process.cgroups().container().is_none()
     })
 }
 

@@ -14,6 +14,7 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use holdfast_system::processes;
 use tracing::{info, warn};
 
 use super::cgroup;
@@ -32,12 +33,11 @@ struct Process {
 
 impl Process {
     fn read(pid: i32) -> Option<Self> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let fields: Vec<_> = stat.rsplit_once(") ")?.1.split(' ').collect();
+        let stat = processes::Process::with_id(pid).stat()?;
         Some(Self {
             pid,
-            parent: fields.get(1)?.parse().ok()?,
-            started: fields.get(19)?.parse().ok()?,
+            parent: stat.ppid,
+            started: stat.starttime,
         })
     }
 
@@ -146,11 +146,7 @@ impl Reclaimer {
         // The second pass finds the children that were forked during the first.
         let mut moved = BTreeSet::new();
         for _ in 0..2 {
-            let pids = fs::read_dir("/proc")
-                .into_iter()
-                .flatten()
-                .flatten()
-                .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+            let pids = processes::Process::all().filter_map(|process| process.id().parse().ok());
             let mut others: Vec<_> = pids.filter_map(Process::read).collect();
             let of_units = members(cgroup.parent().unwrap_or(cgroup));
             others.retain(|process| !of_units.contains(&process.pid) || moved.contains(&process.pid));
