@@ -31,6 +31,6 @@ pub mod write;
 pub use conflicts::Conflict;
 pub use id::NodeId;
 pub use node::AgentFacts;
-pub use runtime::handle::{Handle, Rotten};
+pub use runtime::handle::{Corrupt, Handle};
 pub use runtime::start::{Options, Replica};
 pub use write::gate::Gate;

@@ -68,14 +68,14 @@ fn keeps_the_seam(disk: &impl Disk) {
 
 #[test]
 fn the_machine_s_disk_keeps_the_seam() {
-    let folder = tempfile::tempdir_in("/var/tmp").expect("a folder");
-    keeps_the_seam(&RealDisk::open(folder.path()).expect("opens"));
+    let directory = tempfile::tempdir_in("/var/tmp").expect("a folder");
+    keeps_the_seam(&RealDisk::open(directory.path()).expect("opens"));
 }
 
 #[test]
 fn a_filled_range_reads_as_zeros_and_takes_its_room() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let disk = RealDisk::open(folder.path()).expect("opens");
+    let directory = tempfile::tempdir().expect("a folder");
+    let disk = RealDisk::open(directory.path()).expect("opens");
     let file = disk.open("a", MADE).expect("made");
     file.write_at(&[1; 8192], 0).expect("written");
     match file.fill(4096, 1 << 20) {

@@ -330,7 +330,7 @@ fn changed_or_corrupt_blocks_cannot_be_sent_but_do_not_stop_redo() {
     assert!(matches!(replica.read(1), Err(LogError::Superseded { .. })));
     replica.crash(1);
     assert_eq!(replica.applier.look(FILE, 0).unwrap(), State::Sound);
-    assert!(matches!(replica.applier.look(FILE, 1).unwrap(), State::Rotten(_)));
+    assert!(matches!(replica.applier.look(FILE, 1).unwrap(), State::Corrupt(_)));
 }
 
 #[test]

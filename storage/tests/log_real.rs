@@ -19,8 +19,8 @@ fn entry(index: u64, size: usize) -> LogEntry {
 
 #[test]
 fn entries_of_all_sizes_go_round_the_ring_and_are_read_back() {
-    let folder = tempfile::tempdir_in("/var/tmp").expect("a folder");
-    let disk = RealDisk::open(folder.path()).expect("opens");
+    let directory = tempfile::tempdir_in("/var/tmp").expect("a folder");
+    let disk = RealDisk::open(directory.path()).expect("opens");
     Log::format(disk.clone(), 16 << 20, ID).expect("formats");
     let (mut log, _) = Log::open(disk.clone(), ID, LogIndex::ZERO).expect("opens");
     let sizes = [0, 1, 4000, 4096, 100_000, 1_200_000];
@@ -60,8 +60,8 @@ fn entries_of_all_sizes_go_round_the_ring_and_are_read_back() {
 
 #[test]
 fn readers_on_other_threads_see_right_entries_or_trimmed() {
-    let folder = tempfile::tempdir_in("/var/tmp").expect("a folder");
-    let disk = RealDisk::open(folder.path()).expect("opens");
+    let directory = tempfile::tempdir_in("/var/tmp").expect("a folder");
+    let disk = RealDisk::open(directory.path()).expect("opens");
     Log::format(disk.clone(), 16 << 20, ID).expect("formats");
     let (mut log, _) = Log::open(disk, ID, LogIndex::ZERO).expect("opens");
     let reader = log.reader();
@@ -90,8 +90,8 @@ fn readers_on_other_threads_see_right_entries_or_trimmed() {
 
 #[test]
 fn bytes_between_two_entries_are_known_also_after_a_start() {
-    let folder = tempfile::tempdir_in("/var/tmp").expect("a folder");
-    let disk = RealDisk::open(folder.path()).expect("opens");
+    let directory = tempfile::tempdir_in("/var/tmp").expect("a folder");
+    let disk = RealDisk::open(directory.path()).expect("opens");
     Log::format(disk.clone(), 16 << 20, ID).expect("formats");
     let (mut log, _) = Log::open(disk.clone(), ID, LogIndex::ZERO).expect("opens");
     // Each batch takes three blocks.

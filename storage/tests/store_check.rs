@@ -20,8 +20,8 @@ const FILE: Ino = Ino(2);
 /// ahead, and a write between two checks must show in the second.
 #[test]
 fn parts_that_are_read_ahead_are_what_they_are_at_their_entries() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let disk = RealDisk::open(folder.path()).expect("opens");
+    let directory = tempfile::tempdir().expect("a folder");
+    let disk = RealDisk::open(directory.path()).expect("opens");
     let ahead = answers(Node::format(disk, at(0)));
     let one_by_one = answers(Node::format(SimDisk::new(), at(0)));
     assert_eq!(ahead, one_by_one);
@@ -68,8 +68,8 @@ fn answers<D: Disk>(mut node: Node<D>) -> Vec<Found> {
 #[test]
 fn damage_shows_in_its_own_part_and_block() {
     const PART: u64 = 4 << 20;
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut node = Node::format(RealDisk::open(folder.path()).expect("opens"), at(0));
+    let directory = tempfile::tempdir().expect("a folder");
+    let mut node = Node::format(RealDisk::open(directory.path()).expect("opens"), at(0));
     node.make_file(at(1), BLOCK);
     let written = (0..40).filter(|mib| !(8..14).contains(mib));
     for offset in written.map(|mib| (mib << 20) + BLOCK) {
@@ -83,10 +83,10 @@ fn damage_shows_in_its_own_part_and_block() {
     }
     node.append().expect("appends");
     node.apply(usize::MAX).expect("applies");
-    let rotten = [1, 7 * 256 + 20, 14 * 256 + 16, 14 * 256 + 17, 39 * 256 + 5];
-    let path = folder.path().join(holdfast_storage::data::path(FILE));
+    let corrupt = [1, 7 * 256 + 20, 14 * 256 + 16, 14 * 256 + 17, 39 * 256 + 5];
+    let path = directory.path().join(holdfast_storage::data::path(FILE));
     let file = std::fs::File::options().write(true).open(path).expect("opens");
-    for block in rotten {
+    for block in corrupt {
         file.write_all_at(b"x", block * BLOCK + 9).expect("writes");
     }
     for offset in (0..10).map(|part| part * PART) {
@@ -100,7 +100,7 @@ fn damage_shows_in_its_own_part_and_block() {
         blocks.filter(|(_, sum)| *sum == DAMAGED).map(|(block, _)| block)
     };
     let parts = node.apply(usize::MAX).expect("applies");
-    assert_eq!(parts.into_iter().flat_map(damaged).collect::<Vec<_>>(), rotten);
+    assert_eq!(parts.into_iter().flat_map(damaged).collect::<Vec<_>>(), corrupt);
 }
 
 #[test]

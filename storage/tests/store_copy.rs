@@ -192,7 +192,7 @@ fn catch_up(copy: &mut Node<SimDisk>, life: &mut Life<SimDisk>, seed: u64) {
     let shown = look::tree(&copy.store, &model.orphans());
     let shown = shown.unwrap_or_else(|error| panic!("the copy can't be read: {error}"));
     assert_eq!(shown, model.tree());
-    assert_eq!(copy.store.take_rotten(), []);
+    assert_eq!(copy.store.take_corrupt(), []);
     assert_eq!(copy.store.awaited_entries(), None);
     // The stored metadata is equal key for key, including the checksums.
     let all = |node: &Node<SimDisk>| Source::new(node.store.clone()).piece(b"").expect("reads");
@@ -203,10 +203,10 @@ fn catch_up(copy: &mut Node<SimDisk>, life: &mut Life<SimDisk>, seed: u64) {
 /// Lists the data files that hold more than zeros. A truncation may leave an empty file behind.
 fn files(node: &Node<SimDisk>) -> Vec<String> {
     let mut found = Vec::new();
-    for folder in 0..256 {
-        let folder = format!("data/{folder:02x}");
-        for name in node.disk.list(&folder).expect("lists") {
-            let path = format!("{folder}/{name}");
+    for directory in 0..256 {
+        let directory = format!("data/{directory:02x}");
+        for name in node.disk.list(&directory).expect("lists") {
+            let path = format!("{directory}/{name}");
             if !node.disk.is_blank(&path).expect("is there") {
                 found.push(path);
             }
@@ -383,7 +383,7 @@ fn a_block_that_the_disk_cant_give_back_holds_up_no_other() {
             damaged
         };
         assert_eq!(damaged(&source), [SPOILED as usize]);
-        assert_eq!(node.store.take_rotten(), [(file, SPOILED)]);
+        assert_eq!(node.store.take_corrupt(), [(file, SPOILED)]);
         // After the block is rewritten, the source reads it again within a limited number of requests.
         let whole = Op::Write {
             ino: file,

@@ -72,8 +72,8 @@ fn repair(before: &[Step], missed: &[Step], kind: u8, crashes: &[u64], seed: u64
     let node = Node::open_as(disk, meta, identity).unwrap();
     let model = &source.models[checkpoint.0 as usize];
     assert_eq!(look::tree(&node.store, &model.orphans()).unwrap(), model.tree());
-    for folder in 0..=u8::MAX {
-        for name in node.disk.list(&format!("data/{folder:02x}")).unwrap() {
+    for directory in 0..=u8::MAX {
+        for name in node.disk.list(&format!("data/{directory:02x}")).unwrap() {
             let ino = holdfast_storage::types::Ino(u64::from_str_radix(&name, 16).unwrap());
             assert!(node.store.inode(ino).is_ok(), "the data file {name} has no inode");
         }
@@ -113,13 +113,13 @@ fn the_committed_entries_are_known_after_the_ancestry_is_lost() {
 }
 
 /// Creates a database, and overwrites the start of each file whose name contains `part`.
-fn create_corrupt(folder: &Path, part: &str) {
-    let meta = Rocks::create(folder).unwrap();
+fn create_corrupt(directory: &Path, part: &str) {
+    let meta = Rocks::create(directory).unwrap();
     let pair = |number: u32| Change::Put(format!("i{number}").into(), format!("value {number}").into());
     meta.write((0..5000).map(pair).collect()).unwrap();
     meta.flush().unwrap();
     drop(meta);
-    for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
+    for entry in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
         if entry.file_name().to_str().unwrap().contains(part) {
             let file = std::fs::File::options().write(true).open(entry.path()).unwrap();
             file.write_all_at(b"rotten", 10).unwrap();
@@ -129,50 +129,60 @@ fn create_corrupt(folder: &Path, part: &str) {
 
 #[test]
 fn corruption_is_remembered_until_the_database_is_reset() {
-    let folder = tempfile::tempdir().unwrap();
-    create_corrupt(folder.path(), ".sst");
-    let meta = Rocks::open(folder.path()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    create_corrupt(directory.path(), ".sst");
+    let meta = Rocks::open(directory.path()).unwrap();
     assert_eq!(meta.corruption(), None);
     assert!(meta.scan(b"", b"", &mut |_, _| true).is_err());
     drop(meta);
 
-    let meta = Rocks::open(folder.path()).unwrap();
+    let meta = Rocks::open(directory.path()).unwrap();
     assert!(meta.corruption().is_some());
     meta.save_copy().unwrap();
     let meta = meta.reset().unwrap();
     assert_eq!((meta.corruption(), meta.get(b"i999").unwrap()), (None, None));
     assert!(meta.open_copy().unwrap().unwrap().get(b"i999").unwrap().is_some());
-    assert_eq!(Rocks::corruption_in(folder.path()), None);
+    assert_eq!(Rocks::corruption_in(directory.path()), None);
 }
 
 #[test]
 fn only_a_resync_replaces_a_database_that_does_not_open() {
-    let folder = tempfile::tempdir().unwrap();
-    create_corrupt(folder.path(), "MANIFEST");
-    assert!(Rocks::open(folder.path()).is_err() && Rocks::create(folder.path()).is_err());
-    assert!(Rocks::corruption_in(folder.path()).is_some());
-    assert!(Rocks::create_for_resync(folder.path()).unwrap().corruption().is_some());
+    let directory = tempfile::tempdir().unwrap();
+    create_corrupt(directory.path(), "MANIFEST");
+    assert!(Rocks::open(directory.path()).is_err() && Rocks::create(directory.path()).is_err());
+    assert!(Rocks::corruption_in(directory.path()).is_some());
+    assert!(
+        Rocks::create_for_resync(directory.path())
+            .unwrap()
+            .corruption()
+            .is_some()
+    );
 }
 
 #[test]
 fn a_database_without_its_list_of_files_is_corrupt() {
     for lost in ["CURRENT", "MANIFEST"] {
-        let folder = tempfile::tempdir().unwrap();
-        drop(Rocks::create(folder.path()).unwrap());
-        for entry in std::fs::read_dir(folder.path()).unwrap().map(Result::unwrap) {
+        let directory = tempfile::tempdir().unwrap();
+        drop(Rocks::create(directory.path()).unwrap());
+        for entry in std::fs::read_dir(directory.path()).unwrap().map(Result::unwrap) {
             if entry.file_name().to_str().unwrap().starts_with(lost) {
                 std::fs::remove_file(entry.path()).unwrap();
             }
         }
-        assert!(Rocks::open(folder.path()).is_err());
-        assert!(Rocks::create_for_resync(folder.path()).unwrap().corruption().is_some());
+        assert!(Rocks::open(directory.path()).is_err());
+        assert!(
+            Rocks::create_for_resync(directory.path())
+                .unwrap()
+                .corruption()
+                .is_some()
+        );
     }
 }
 
 #[test]
 fn a_database_that_is_in_use_is_not_corrupt() {
-    let folder = tempfile::tempdir().unwrap();
-    let _in_use = Rocks::create(folder.path()).unwrap();
-    assert!(Rocks::open(folder.path()).is_err());
-    assert_eq!(Rocks::corruption_in(folder.path()), None);
+    let directory = tempfile::tempdir().unwrap();
+    let _in_use = Rocks::create(directory.path()).unwrap();
+    assert!(Rocks::open(directory.path()).is_err());
+    assert_eq!(Rocks::corruption_in(directory.path()), None);
 }

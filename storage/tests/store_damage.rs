@@ -126,8 +126,8 @@ fn a_cut_whose_sync_failed_is_done_again() {
     assert_eq!(node.store.read(FILE, 0, 100).expect("is sound"), vec![b'w'; 100]);
 }
 
-fn is_rot(read: &Result<bytes::Bytes, ReadError>, block: u64) -> bool {
-    matches!(read, Err(ReadError::Store(StoreError::Rot { ino: FILE, offset })) if *offset == block * BLOCK)
+fn is_corrupt(read: &Result<bytes::Bytes, ReadError>, block: u64) -> bool {
+    matches!(read, Err(ReadError::Store(StoreError::Corrupt { ino: FILE, offset })) if *offset == block * BLOCK)
 }
 
 fn check(node: &mut Node<SimDisk>, part: CheckPart) -> Part {
@@ -158,9 +158,9 @@ fn rot_is_found_by_reads_and_by_the_checker() {
     let mut node = four_blocks(&disk);
     assert!(check(&mut node, data_part(FILE)).found.is_ok());
     disk.rot(&data::path(FILE), BLOCK + 77).expect("the file is there");
-    assert!(is_rot(&node.store.read(FILE, 0, 3 * BLOCK as usize), 1));
-    assert!(is_rot(&node.store.read(FILE, BLOCK, 1), 1));
-    assert_eq!(node.store.take_rotten(), [(FILE, 1)]);
+    assert!(is_corrupt(&node.store.read(FILE, 0, 3 * BLOCK as usize), 1));
+    assert!(is_corrupt(&node.store.read(FILE, BLOCK, 1), 1));
+    assert_eq!(node.store.take_corrupt(), [(FILE, 1)]);
     assert!(
         node.store.read(FILE, 2 * BLOCK, BLOCK as usize).is_ok(),
         "the other blocks are sound"
@@ -174,18 +174,18 @@ fn rot_is_found_by_reads_and_by_the_checker() {
 fn rot_is_found_at_its_place_in_every_piece_of_a_long_part() {
     let disk = SimDisk::new();
     let mut node = four_blocks(&disk);
-    let rotten = [3, 511, 512, 700, 1023];
-    for block in rotten {
+    let corrupt = [3, 511, 512, 700, 1023];
+    for block in corrupt {
         node.propose(at(2), &write(block * BLOCK, BLOCK as usize))
             .expect("writes");
     }
     settle(&mut node);
     node.checkpoint().expect("checkpoints");
-    for block in rotten {
+    for block in corrupt {
         disk.rot(&data::path(FILE), block * BLOCK).expect("the file is there");
     }
     let found = check(&mut node, data_part(FILE)).found.expect("answers");
-    assert_eq!(damaged(&found), rotten);
+    assert_eq!(damaged(&found), corrupt);
 }
 
 #[test]
@@ -203,13 +203,13 @@ fn rot_is_not_served_beside_what_is_pending_over_it() {
             offset: BLOCK
         }))
     );
-    assert!(in_flux && node.store.take_rotten().is_empty(), "{read:?}");
+    assert!(in_flux && node.store.take_corrupt().is_empty(), "{read:?}");
     assert!(
         node.store.read(FILE, BLOCK + 1000, 100).is_ok(),
         "what is pending alone is in memory"
     );
     settle(&mut node);
-    assert!(is_rot(&node.store.read(FILE, BLOCK, BLOCK as usize), 1));
+    assert!(is_corrupt(&node.store.read(FILE, BLOCK, BLOCK as usize), 1));
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn rot_is_not_laundered_by_changes_to_a_part_of_the_block() {
         disk.rot(&data::path(FILE), BLOCK + 77).expect("the file is there");
         node.propose(at(2), &op).expect("is done");
         settle(&mut node);
-        assert!(is_rot(&node.store.read(FILE, BLOCK, 1), 1), "after {op:?}");
+        assert!(is_corrupt(&node.store.read(FILE, BLOCK, 1), 1), "after {op:?}");
         let found = check(&mut node, data_part(FILE)).found.expect("answers");
         assert_eq!(damaged(&found), [1], "after {op:?}");
 

@@ -9,7 +9,7 @@ use holdfast_storage::data;
 use holdfast_storage::data::sums::{self, Sum};
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::integrity::check::Found;
-use holdfast_storage::integrity::repair::{self, Block, Key, Mended, Since, State};
+use holdfast_storage::integrity::repair::{self, Block, Key, RepairOutcome, Since, State};
 use holdfast_storage::integrity::scrub;
 use holdfast_storage::log::effects::{CheckPart, Effect};
 use holdfast_storage::meta::digest;
@@ -76,7 +76,7 @@ fn on_both(sound: &mut Replica, other: &mut Replica, ops: &[Op]) -> (LogIndex, F
 }
 
 /// Compares the two answers as the active node would, and repairs the blocks that differ on `other`.
-fn mend_all(sound: &Replica, other: &mut Replica, index: LogIndex, is: &Found, was: &Found) -> Vec<Mended> {
+fn repair_all(sound: &Replica, other: &mut Replica, index: LogIndex, is: &Found, was: &Found) -> Vec<RepairOutcome> {
     let longest = is.sums.len().max(was.sums.len());
     let at = |found: &Found, number: usize| found.sums.get(number).copied().unwrap_or(sums::HOLE);
     let differ = (0..longest).filter(|number| at(is, *number) != at(was, *number));
@@ -99,7 +99,7 @@ fn block(sound: &Replica, number: u64, is: Sum) -> Block {
     }
 }
 
-fn mend(other: &mut Replica, as_of: LogIndex, blocks: &[Block]) -> Vec<Mended> {
+fn mend(other: &mut Replica, as_of: LogIndex, blocks: &[Block]) -> Vec<RepairOutcome> {
     let blocks: Vec<Block> = blocks
         .iter()
         .filter(|block| block.is == sums::HOLE || !block.data.is_empty())
@@ -107,11 +107,11 @@ fn mend(other: &mut Replica, as_of: LogIndex, blocks: &[Block]) -> Vec<Mended> {
         .collect();
     let since = Since::read(&other.log.reader(), as_of, other.store.applied()).expect("reads");
     let Some(since) = since else {
-        return vec![Mended::Changed; blocks.len()];
+        return vec![RepairOutcome::Changed; blocks.len()];
     };
     other
         .applier
-        .mend_blocks(&blocks, &since)
+        .repair_blocks(&blocks, &since)
         .expect("the metadata store works")
 }
 
@@ -153,13 +153,13 @@ fn a_rotten_block_is_found_and_gets_its_bytes_back() {
     assert_eq!(suspects, [(FILE, 2), (FILE, BLOCKS - 1)]);
     assert_eq!(bytes, BLOCKS * BLOCK);
     for (ino, number) in suspects {
-        let State::Rotten(sum) = other.applier.look(ino, number).expect("looks") else {
+        let State::Corrupt(sum) = other.applier.look(ino, number).expect("looks") else {
             panic!("block {number} is rotten");
         };
         let mended = [block(&sound, number, sum)];
         assert_eq!(ino, FILE);
-        assert_eq!(mend(&mut other, LogIndex::ZERO.next(), &mended), [Mended::Done]);
-        assert_eq!(mend(&mut other, LogIndex::ZERO.next(), &mended), [Mended::Sound]);
+        assert_eq!(mend(&mut other, LogIndex::ZERO.next(), &mended), [RepairOutcome::Done]);
+        assert_eq!(mend(&mut other, LogIndex::ZERO.next(), &mended), [RepairOutcome::Sound]);
         assert_eq!(other.applier.look(ino, number).expect("looks"), State::Sound);
     }
     assert_eq!(content(&other), content(&sound));
@@ -182,7 +182,7 @@ fn a_damaged_block_is_mended_with_what_the_others_had_at_that_index() {
     let (index, is, was) = on_both(&mut sound, &mut other, &[write(BLOCK + 100, 50, 9)]);
     assert_eq!(other.applier.look(FILE, 1).expect("looks"), State::Damaged);
     assert_eq!(was.sums[1], sums::DAMAGED);
-    assert_eq!(mend_all(&sound, &mut other, index, &is, &was), [Mended::Done]);
+    assert_eq!(repair_all(&sound, &mut other, index, &is, &was), [RepairOutcome::Done]);
     assert_eq!(content(&other), content(&sound));
 }
 
@@ -197,8 +197,11 @@ fn what_one_other_has_mends_only_what_is_known_no_more() {
         by_one: true,
         ..block(&wrong, 1, is.sums[1])
     };
-    assert_eq!(mend(&mut other, LogIndex::ZERO.next(), &[alone]), [Mended::Changed]);
-    assert!(matches!(other.applier.look(FILE, 1).expect("looks"), State::Rotten(_)));
+    assert_eq!(
+        mend(&mut other, LogIndex::ZERO.next(), &[alone]),
+        [RepairOutcome::Changed]
+    );
+    assert!(matches!(other.applier.look(FILE, 1).expect("looks"), State::Corrupt(_)));
     // A partial write makes the block damaged. Its checksum is then lost, so one intact peer is enough.
     let (mut sound, _) = twice();
     let (index_too, is, was) = on_both(&mut sound, &mut other, &[write(BLOCK + 100, 50, 9)]);
@@ -207,7 +210,7 @@ fn what_one_other_has_mends_only_what_is_known_no_more() {
         by_one: true,
         ..block(&sound, 1, is.sums[1])
     };
-    assert_eq!(mend(&mut other, index_too, &[alone]), [Mended::Done]);
+    assert_eq!(mend(&mut other, index_too, &[alone]), [RepairOutcome::Done]);
     assert_eq!(content(&other), content(&sound));
 }
 
@@ -220,15 +223,15 @@ fn what_was_changed_since_is_not_mended_with_old_bytes() {
     let old = [block(&sound, 1, is.sums[1])];
     let as_of = index;
     let (index, is, was) = on_both(&mut sound, &mut other, &[write(BLOCK + 300, 50, 8)]);
-    assert_eq!(mend(&mut other, as_of, &old), [Mended::Changed]);
+    assert_eq!(mend(&mut other, as_of, &old), [RepairOutcome::Changed]);
     assert_eq!(other.applier.look(FILE, 1).expect("looks"), State::Damaged);
     // A comparison at an index that this replica has not reached is refused too.
-    assert_eq!(mend(&mut other, LogIndex(1 << 40), &old), [Mended::Changed]);
+    assert_eq!(mend(&mut other, LogIndex(1 << 40), &old), [RepairOutcome::Changed]);
     // The old data is still refused after a restart.
     checkpoint::run(&other.store).expect("checkpoints");
     let mut other = Node::open(other.disk.clone(), other.meta.clone()).expect("opens");
-    assert_eq!(mend(&mut other, as_of, &old), [Mended::Changed]);
-    assert_eq!(mend_all(&sound, &mut other, index, &is, &was), [Mended::Done]);
+    assert_eq!(mend(&mut other, as_of, &old), [RepairOutcome::Changed]);
+    assert_eq!(repair_all(&sound, &mut other, index, &is, &was), [RepairOutcome::Done]);
     assert_eq!(content(&other), content(&sound));
 }
 
@@ -260,32 +263,36 @@ fn bytes_that_were_asked_for_before_a_change_are_too_late() {
     ] {
         let (mut sound, mut other) = twice();
         rot(&other, 2);
-        let State::Rotten(sum) = other.applier.look(FILE, 2).expect("looks") else {
+        let State::Corrupt(sum) = other.applier.look(FILE, 2).expect("looks") else {
             panic!("it is rotten");
         };
         let asked = block(&sound, 2, sum);
         let mended = |other: &mut Replica| {
             let mended = other
                 .applier
-                .mend_blocks(std::slice::from_ref(&asked), &Since::anything());
+                .repair_blocks(std::slice::from_ref(&asked), &Since::anything());
             mended.expect("the metadata store works")
         };
         let (index, is, was) = on_both(&mut sound, &mut other, &changes);
         let outcome = mended(&mut other);
         assert!(
-            matches!(outcome[..], [Mended::Changed | Mended::Sound]),
+            matches!(outcome[..], [RepairOutcome::Changed | RepairOutcome::Sound]),
             "{changes:?}: {outcome:?}"
         );
-        mend_all(&sound, &mut other, index, &is, &was);
+        repair_all(&sound, &mut other, index, &is, &was);
         assert_eq!(content(&other), content(&sound), "{changes:?}");
         rot(&sound, 0);
         let mut sound = sound;
-        let State::Rotten(sum) = sound.applier.look(FILE, 0).expect("looks") else {
+        let State::Corrupt(sum) = sound.applier.look(FILE, 0).expect("looks") else {
             panic!("it is rotten");
         };
         let same = block(&other, 0, sum);
-        let mended = sound.applier.mend_blocks(&[same], &Since::anything());
-        assert_eq!(mended.expect("works"), [Mended::Done], "what nothing changed is mended");
+        let mended = sound.applier.repair_blocks(&[same], &Since::anything());
+        assert_eq!(
+            mended.expect("works"),
+            [RepairOutcome::Done],
+            "what nothing changed is mended"
+        );
         assert_eq!(content(&other), content(&sound));
     }
 }
@@ -307,10 +314,10 @@ fn a_file_whose_size_is_mended_ends_there() {
     settle(&mut other);
     let key = key::inode(FILE);
     let value = sound.store.meta.get(&key).expect("reads");
-    let mended = other.applier.mend_keys(&[Key { key, value }], &Since::default());
-    assert_eq!(mended.expect("works"), [Mended::Done]);
+    let mended = other.applier.repair_keys(&[Key { key, value }], &Since::default());
+    assert_eq!(mended.expect("works"), [RepairOutcome::Done]);
     let (index, is, was) = on_both(&mut sound, &mut other, &[]);
-    mend_all(&sound, &mut other, index, &is, &was);
+    repair_all(&sound, &mut other, index, &is, &was);
     assert_eq!(digest(&other), digest(&sound));
     on_both(&mut sound, &mut other, &[size(BLOCKS * BLOCK)]);
     assert_eq!(content(&other), content(&sound));
@@ -338,9 +345,9 @@ fn what_is_gone_since_stays_gone() {
     };
     on_both(&mut sound, &mut other, &[cut]);
     let mended = mend(&mut other, as_of, &blocks);
-    assert_eq!(mended[0], Mended::Done);
+    assert_eq!(mended[0], RepairOutcome::Done);
     assert!(
-        mended[1..].iter().all(|mended| *mended == Mended::Changed),
+        mended[1..].iter().all(|mended| *mended == RepairOutcome::Changed),
         "{mended:?}"
     );
     let key = key::dirent(Ino::ROOT, b"a");
@@ -370,9 +377,9 @@ fn what_is_gone_since_stays_gone() {
     let stale = Key { key, value };
     let mended = other
         .applier
-        .mend_keys(&[stale], &since.expect("not too much"))
+        .repair_keys(&[stale], &since.expect("not too much"))
         .expect("looks");
-    assert_eq!(mended, [Mended::Changed]);
+    assert_eq!(mended, [RepairOutcome::Changed]);
 }
 
 /// The block has the peers' data but a different checksum, as after a crash in the middle of a repair.
@@ -395,7 +402,7 @@ fn a_crash_between_bytes_and_checksum_is_mended_like_anything_else() {
     let mut other = Node::open(other.disk.clone(), other.meta.clone()).expect("opens");
     let (index, is, was) = on_both(&mut sound, &mut other, &[]);
     assert_eq!(was.sums[1], sums::DAMAGED);
-    assert_eq!(mend_all(&sound, &mut other, index, &is, &was), [Mended::Done]);
+    assert_eq!(repair_all(&sound, &mut other, index, &is, &was), [RepairOutcome::Done]);
     assert_eq!(content(&other), content(&sound));
 }
 
@@ -410,7 +417,10 @@ fn a_replica_that_differs_takes_what_the_others_have() {
     }
     let (index, is, was) = on_both(&mut sound, &mut other, &[]);
     assert!(!was.is_damaged());
-    assert_eq!(mend_all(&sound, &mut other, index, &is, &was), [Mended::Done; 2]);
+    assert_eq!(
+        repair_all(&sound, &mut other, index, &is, &was),
+        [RepairOutcome::Done; 2]
+    );
     assert_eq!(content(&other), content(&sound));
 }
 
@@ -435,13 +445,13 @@ fn keys_become_what_the_others_have() {
             value: Some(right.clone()),
         }];
         assert_eq!(
-            node.applier.mend_keys(&mend, &Since::default()).expect("mends"),
-            [Mended::Done]
+            node.applier.repair_keys(&mend, &Since::default()).expect("mends"),
+            [RepairOutcome::Done]
         );
         assert_eq!(node.store.inode(FILE).expect("is there").size, BLOCKS * BLOCK - 1000);
         assert_eq!(
-            node.applier.mend_keys(&mend, &Since::default()).expect("looks"),
-            [Mended::Sound]
+            node.applier.repair_keys(&mend, &Since::default()).expect("looks"),
+            [RepairOutcome::Sound]
         );
         assert_eq!(digest(&node), before);
     }
@@ -450,8 +460,8 @@ fn keys_become_what_the_others_have() {
         value: None,
     };
     assert_eq!(
-        node.applier.mend_keys(&[own], &Since::default()).expect("refuses"),
-        [Mended::Changed]
+        node.applier.repair_keys(&[own], &Since::default()).expect("refuses"),
+        [RepairOutcome::Changed]
     );
 }
 
@@ -464,8 +474,8 @@ fn an_inode_that_goes_takes_its_data_along() {
         value: None,
     }];
     assert_eq!(
-        node.applier.mend_keys(&gone, &Since::default()).expect("mends"),
-        [Mended::Done]
+        node.applier.repair_keys(&gone, &Since::default()).expect("mends"),
+        [RepairOutcome::Done]
     );
     assert_eq!(node.store.meta.get(&key::sums(FILE, 0)).expect("reads"), None);
     use holdfast_storage::disk::{Disk, OpenHow};
@@ -477,7 +487,7 @@ fn an_inode_that_goes_takes_its_data_along() {
 #[derive(Clone, Debug)]
 enum Event {
     Op(Op),
-    Rot(u64),
+    Corrupt(u64),
     Mend,
     /// Repairs with the answers of the previous check, which may be outdated.
     MendLate,
@@ -508,7 +518,7 @@ fn event() -> impl Strategy<Value = Event> {
     ];
     prop_oneof![
         4 => op.prop_map(Event::Op),
-        3 => (0..BLOCKS).prop_map(Event::Rot),
+        3 => (0..BLOCKS).prop_map(Event::Corrupt),
         3 => Just(Event::Mend),
         1 => Just(Event::MendLate),
         1 => Just(Event::Checkpoint),
@@ -525,26 +535,26 @@ proptest! {
     fn mending_never_makes_anything_else_of_a_file(events in prop::collection::vec(event(), 1..40)) {
         let (mut sound, mut other) = twice();
         let mut late = None;
-        let mut mend_as_of = |sound: &mut Replica, other: &mut Replica, use_late: bool| {
+        let mut repair_as_of = |sound: &mut Replica, other: &mut Replica, use_late: bool| {
             let now = on_both(sound, other, &[]);
             let used = if use_late { late.take().unwrap_or_else(|| now.clone()) } else { now.clone() };
             late = Some(now);
-            mend_all(sound, other, used.0, &used.1, &used.2)
+            repair_all(sound, other, used.0, &used.1, &used.2)
         };
         for event in &events {
             match event {
                 Event::Op(op) => {
                     on_both(&mut sound, &mut other, std::slice::from_ref(op));
                 }
-                Event::Rot(block) => drop(other.disk.rot(&data::path(FILE), block * BLOCK + 5)),
-                Event::Mend => drop(mend_as_of(&mut sound, &mut other, false)),
-                Event::MendLate => drop(mend_as_of(&mut sound, &mut other, true)),
+                Event::Corrupt(block) => drop(other.disk.rot(&data::path(FILE), block * BLOCK + 5)),
+                Event::Mend => drop(repair_as_of(&mut sound, &mut other, false)),
+                Event::MendLate => drop(repair_as_of(&mut sound, &mut other, true)),
                 Event::Checkpoint => {
                     checkpoint::run(&other.store).expect("checkpoints");
                 }
                 // Redo treats a checksum mismatch as a torn write and not as corruption, so repair before crashing.
                 Event::Crash(seed) => {
-                    mend_as_of(&mut sound, &mut other, false);
+                    repair_as_of(&mut sound, &mut other, false);
                     other.disk.crash(*seed);
                     other.meta.crash(*seed);
                     other = Node::open(other.disk.clone(), other.meta.clone()).expect("opens");
@@ -559,7 +569,7 @@ proptest! {
                 }
             }
         }
-        mend_as_of(&mut sound, &mut other, false);
+        repair_as_of(&mut sound, &mut other, false);
         prop_assert_eq!(content(&other), content(&sound));
         prop_assert_eq!(digest(&other), digest(&sound));
     }

@@ -110,7 +110,7 @@ impl Beside {
     fn end(self) -> Arc<Store<SimDisk, SimMeta>> {
         drop(self.to_apply);
         self.applying.join().expect("no panic");
-        assert_eq!(self.store.take_rotten(), []);
+        assert_eq!(self.store.take_corrupt(), []);
         self.store
     }
 }

@@ -167,7 +167,7 @@ fn a_block_that_changed_without_being_preserved_is_an_error() {
     let read = snapshot.read(FILE, 0, 2 * BLOCK as usize);
     assert!(matches!(
         read,
-        Err(ReadError::Store(StoreError::Rot { offset: BLOCK, .. }))
+        Err(ReadError::Store(StoreError::Corrupt { offset: BLOCK, .. }))
     ));
 }
 

@@ -89,8 +89,8 @@ fn one_corrupt_block_does_not_cause_the_range_to_be_read_again() {
         let before = node.disk.bytes_read();
         let read = node.store.read(FILE, 0, (BLOCKS * BLOCK) as usize);
         let blocks = (node.disk.bytes_read() - before) / BLOCK;
-        assert!(matches!(read, Err(ReadError::Store(StoreError::Rot { offset, .. })) if offset == number * BLOCK));
+        assert!(matches!(read, Err(ReadError::Store(StoreError::Corrupt { offset, .. })) if offset == number * BLOCK));
         assert!((BLOCKS..=BLOCKS + 4).contains(&blocks), "{blocks} blocks were read");
-        assert_eq!(node.store.take_rotten(), [(FILE, number)]);
+        assert_eq!(node.store.take_corrupt(), [(FILE, number)]);
     }
 }

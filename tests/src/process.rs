@@ -101,16 +101,16 @@ pub fn look_at_all<T: Send + 'static>(look: impl Fn(i32) -> Option<T> + Clone + 
 const OWNER: &str = "owner";
 
 /// Records this process as the owner of the directory.
-pub fn own(folder: &Path) -> Result<()> {
+pub fn own(directory: &Path) -> Result<()> {
     let own = ProcessId::own().context("this process has an id")?;
-    let file = folder.join(OWNER);
+    let file = directory.join(OWNER);
     fs::write(&file, serde_json::to_string(&own)?).with_context(|| format!("writing {}", file.display()))
 }
 
 /// Returns true if the directory's owner has exited. Returns false if no owner is recorded, since another process may
 /// have only just created the directory.
-pub fn is_orphaned(folder: &Path) -> bool {
-    let owner = fs::read_to_string(folder.join(OWNER)).ok();
+pub fn is_orphaned(directory: &Path) -> bool {
+    let owner = fs::read_to_string(directory.join(OWNER)).ok();
     let owner = owner.and_then(|text| serde_json::from_str::<ProcessId>(&text).ok());
     owner.is_some_and(|owner| !owner.alive())
 }

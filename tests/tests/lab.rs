@@ -98,8 +98,8 @@ fn a_signal_while_a_lab_is_made_leaves_nothing_behind() {
         ProcessId::of(pid).unwrap().signal(Signal::TERM).unwrap();
         assert!(wait_child(&mut bench, PATIENCE).unwrap());
         bench.wait().unwrap();
-        let folder = dir.parent().expect("the bench's own");
-        assert_eq!(traces(folder, LabId::of(&dir).as_str()), Vec::<String>::new());
+        let directory = dir.parent().expect("the bench's own");
+        assert_eq!(traces(directory, LabId::of(&dir).as_str()), Vec::<String>::new());
     }
 }
 
@@ -114,8 +114,8 @@ fn remove_what_killed_tests_left() {
 
 /// Returns the directory of the temporary lab that the process `pid` has created.
 fn lab_of(pid: i32) -> Option<PathBuf> {
-    let folders = fs::read_dir("/var/tmp").ok()?.flatten();
-    folders.map(|folder| folder.path().join("lab")).find(|dir| {
+    let directories = fs::read_dir("/var/tmp").ok()?.flatten();
+    directories.map(|directory| directory.path().join("lab")).find(|dir| {
         let state = State::load(dir).ok().flatten();
         state
             .and_then(|state| state.owner)
@@ -125,14 +125,14 @@ fn lab_of(pid: i32) -> Option<PathBuf> {
 
 #[test]
 fn files_of_others_in_the_folder_stay() {
-    let folder = tempfile::tempdir_in("/var/tmp").unwrap();
-    fs::write(folder.path().join("mine"), "kept").unwrap();
+    let directory = tempfile::tempdir_in("/var/tmp").unwrap();
+    fs::write(directory.path().join("mine"), "kept").unwrap();
     let options = LabOptions {
-        dir: Some(folder.path().to_owned()),
+        dir: Some(directory.path().to_owned()),
         ..LabOptions::default()
     };
     Lab::up(options).unwrap().down(false).unwrap();
-    let left: Vec<_> = fs::read_dir(folder.path())
+    let left: Vec<_> = fs::read_dir(directory.path())
         .unwrap()
         .map(|entry| entry.unwrap().file_name())
         .collect();
@@ -141,17 +141,17 @@ fn files_of_others_in_the_folder_stay() {
 
 #[test]
 fn a_folder_that_is_not_a_labs_is_refused() {
-    let folder = tempfile::tempdir_in("/var/tmp").unwrap();
-    fs::create_dir(folder.path().join("n1")).unwrap();
+    let directory = tempfile::tempdir_in("/var/tmp").unwrap();
+    fs::create_dir(directory.path().join("n1")).unwrap();
     let options = LabOptions {
-        dir: Some(folder.path().to_owned()),
+        dir: Some(directory.path().to_owned()),
         ..LabOptions::default()
     };
     let error = Lab::up(options).unwrap_err();
     assert!(error.to_string().contains("does not belong to a lab"), "{error:#}");
-    let error = take_down(folder.path(), false).unwrap_err();
+    let error = take_down(directory.path(), false).unwrap_err();
     assert!(error.to_string().contains("there is no lab"), "{error:#}");
-    assert!(folder.path().join("n1").exists());
+    assert!(directory.path().join("n1").exists());
 }
 
 #[test]
@@ -169,9 +169,9 @@ fn two_labs_stand_side_by_side() {
 
 #[test]
 fn kept_files_are_there_at_the_next_up() {
-    let folder = tempfile::tempdir_in("/var/tmp").unwrap();
+    let directory = tempfile::tempdir_in("/var/tmp").unwrap();
     let options = || LabOptions {
-        dir: Some(folder.path().to_owned()),
+        dir: Some(directory.path().to_owned()),
         ..LabOptions::default()
     };
     let lab = Lab::up(options()).unwrap();

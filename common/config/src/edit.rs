@@ -231,10 +231,10 @@ key = "/keys/n1.key"
 "#;
 
     fn written(text: &str) -> (tempfile::TempDir, PathBuf) {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("holdfast.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("holdfast.toml");
         std::fs::write(&file, text).unwrap();
-        (folder, file)
+        (directory, file)
     }
 
     #[test]
@@ -252,7 +252,7 @@ key = "/keys/n1.key"
 
     #[test]
     fn only_what_changes_changes() {
-        let (_folder, file) = written(TEXT);
+        let (_directory, file) = written(TEXT);
         let mut cluster = crate::load_without_keys(&file).unwrap().cluster;
         assert_eq!(with_places(&file, &cluster).unwrap(), TEXT);
         cluster.revision = 7;
@@ -273,7 +273,7 @@ key = "/keys/n1.key"
 
     #[test]
     fn what_init_makes_can_be_edited() {
-        let (_folder, file) = written(TEXT);
+        let (_directory, file) = written(TEXT);
         let mut config = crate::load_without_keys(&file).unwrap();
         std::fs::write(&file, crate::render(&config)).unwrap();
         config.cluster.nodes[0].replication_port = 8000;
@@ -285,7 +285,7 @@ key = "/keys/n1.key"
 
     #[test]
     fn a_clash_of_addresses_is_refused() {
-        let (_folder, file) = written(TEXT);
+        let (_directory, file) = written(TEXT);
         let mut cluster = crate::load_without_keys(&file).unwrap().cluster;
         cluster.nodes[1].address = cluster.nodes[0].address;
         let said = with_places(&file, &cluster).unwrap_err().to_string();

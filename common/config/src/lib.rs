@@ -397,8 +397,8 @@ impl Config {
 }
 
 impl Unit {
-    /// Returns the unit without its `links` among its `binds`, as the file has it and as 0.5.0 reads it. The programs of
-    /// both releases compare this form during an upgrade.
+    /// Returns the unit without its `links` among its `binds`, as the file has it and as 0.5.0 reads it. The programs
+    /// of both releases compare this form during an upgrade.
     pub(crate) fn as_written(&self) -> Self {
         let mut unit = self.clone();
         unit.binds.retain(|path| !self.links.contains(path));

@@ -120,9 +120,9 @@ fn cluster(out: &mut String, cluster: &Cluster, priorities: Priorities) {
     }
 }
 
-fn tls(out: &mut String, tls: &Tls, folder: &Path) {
+fn tls(out: &mut String, tls: &Tls, directory: &Path) {
     let near = |file: &Path| {
-        let near = file.strip_prefix(folder).ok();
+        let near = file.strip_prefix(directory).ok();
         path(near.filter(|near| !near.as_os_str().is_empty()).unwrap_or(file))
     };
     line!(

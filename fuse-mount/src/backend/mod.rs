@@ -36,7 +36,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns `len` bytes, or fewer only at the end of the file.
     fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, Failure>;
 
-    /// Repairs the corruption that made this read fail with `Failure::Rotten`. Calls `then` within a few seconds, when
+    /// Repairs the corruption that made this read fail with `Failure::Corrupt`. Calls `then` within a few seconds, when
     /// the repair is done or is not possible now. The call comes either at once on this thread, or on a thread that may
     /// block.
     fn mend(&self, ino: Ino, offset: u64, len: usize, then: Box<dyn FnOnce() + Send>);

@@ -3,7 +3,7 @@
 use crate::backend::Backend;
 use bytes::Bytes;
 use holdfast_replicator::write::request::{Done, Failure, Request, Scope};
-use holdfast_replicator::{Handle, Rotten};
+use holdfast_replicator::{Corrupt, Handle};
 use holdfast_storage::RealStore;
 use holdfast_storage::data;
 use holdfast_storage::disk::Space;
@@ -27,7 +27,7 @@ fn to_failure(replica: &Handle, error: ReadError) -> Failure {
         ReadError::Refused(refusal) => Failure::Refused(refusal),
         // Nothing is logged here, because the repair reports the corruption once. A block that only looks corrupt
         // because it is being written (`InFlux`) takes the same path and is read again.
-        ReadError::Store(StoreError::Rot { .. } | StoreError::InFlux { .. }) => Failure::Rotten,
+        ReadError::Store(StoreError::Corrupt { .. } | StoreError::InFlux { .. }) => Failure::Corrupt,
         ReadError::Store(error) => report_unreadable(replica, &error),
     }
 }
@@ -72,15 +72,15 @@ impl Backend for Handle {
         // A block that a crash has left unverified takes the path of a corrupt one, on which a peer is asked.
         let numbers = data::blocks(offset, len as u64);
         if !self.store().unverified.withheld(ino, numbers).is_empty() {
-            return Err(Failure::Rotten);
+            return Err(Failure::Corrupt);
         }
         read(self, |store| store.read(ino, offset, len))
     }
 
     fn mend(&self, ino: Ino, offset: u64, len: usize, then: Box<dyn FnOnce() + Send>) {
-        let rotten = Rotten { ino, offset, len, then };
-        if let Err(rotten) = self.mend_read(rotten) {
-            (rotten.then)();
+        let corrupt = Corrupt { ino, offset, len, then };
+        if let Err(corrupt) = self.repair_read(corrupt) {
+            (corrupt.then)();
         }
     }
 

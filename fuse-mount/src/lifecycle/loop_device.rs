@@ -43,16 +43,16 @@ impl EmptyDevice {
         let tmpfs = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
         fsconfig_create(&tmpfs)?;
         // This tmpfs is not attached to any path, so it disappears when its descriptor is closed.
-        let folder = fsmount(&tmpfs, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
-        symlinkat(&self.path, &folder, name)?;
-        let in_folder = || {
+        let directory = fsmount(&tmpfs, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
+        symlinkat(&self.path, &directory, name)?;
+        let in_directory = || {
             // SAFETY: `CLONE_FS` gives this thread its own working directory. The descriptor table stays shared.
             unsafe { unshare_unsafe(UnshareFlags::FS) }?;
-            fchdir(&folder)?;
+            fchdir(&directory)?;
             mount()
         };
         thread::scope(|scope| {
-            let thread = thread::Builder::new().spawn_scoped(scope, in_folder)?;
+            let thread = thread::Builder::new().spawn_scoped(scope, in_directory)?;
             thread.join().expect("system calls don't panic")
         })
     }

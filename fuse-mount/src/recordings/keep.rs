@@ -168,7 +168,7 @@ impl Recordings {
             match self.backend.read(ino, 0, inode.size as usize) {
                 Ok(content) => return Ok(How::Inline(content)),
                 // Use `Replace` or `Copy` instead, which allow the corrupt block to be repaired.
-                Err(Failure::Rotten) => {}
+                Err(Failure::Corrupt) => {}
                 Err(failure) => return Err(failure),
             }
         }

@@ -244,7 +244,7 @@ impl Recordings {
     /// Reads bytes of a file, and waits for the repair of corrupt blocks.
     pub fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, Failure> {
         match self.backend.read(ino, offset, len) {
-            Err(Failure::Rotten) => {
+            Err(Failure::Corrupt) => {
                 let (repaired, wait) = channel::<()>();
                 self.backend.mend(ino, offset, len, Box::new(move || drop(repaired)));
                 let _ = wait.recv();

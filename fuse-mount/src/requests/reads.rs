@@ -33,7 +33,7 @@ impl<B: Backend> Dispatcher<B> {
         let (dispatcher, also) = (Arc::clone(self), Arc::clone(&pending));
         self.read_pool.run(deadline_ms, pending, move || {
             let data = dispatcher.backend.read(ino, offset, len);
-            if may_repair && matches!(data, Err(Failure::Rotten)) {
+            if may_repair && matches!(data, Err(Failure::Corrupt)) {
                 let then = Arc::clone(&dispatcher);
                 let watched = Arc::clone(&also);
                 dispatcher.read_pool.watch(deadline_ms, watched);

@@ -59,7 +59,7 @@ impl View {
 
     fn data(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, Failure> {
         let mut read = self.snapshot.read(ino, offset, len);
-        if matches!(read, Err(ReadError::Store(StoreError::Rot { .. }))) {
+        if matches!(read, Err(ReadError::Store(StoreError::Corrupt { .. }))) {
             // Repairing the live file helps if the snapshot still shares the corrupt block with it.
             (self.repair)(ino, offset, len);
             read = self.snapshot.read(ino, offset, len);

@@ -23,7 +23,7 @@ fn as_nobody(script: &str, path: &Path) -> bool {
 fn modes_owners_and_permissions() {
     let fs = Fixture::new();
     fs::set_permissions(fs.path("."), Permissions::from_mode(0o755)).unwrap();
-    fs::set_permissions(fs.folder.path(), Permissions::from_mode(0o755)).unwrap();
+    fs::set_permissions(fs.directory.path(), Permissions::from_mode(0o755)).unwrap();
     let path = fs.path("a");
     fs::write(&path, "x").unwrap();
     fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
@@ -45,7 +45,7 @@ fn modes_owners_and_permissions() {
 #[test]
 fn set_id_bits_go_when_others_write_and_on_every_chown() {
     let fs = Fixture::new();
-    fs::set_permissions(fs.folder.path(), Permissions::from_mode(0o755)).unwrap();
+    fs::set_permissions(fs.directory.path(), Permissions::from_mode(0o755)).unwrap();
     fs::set_permissions(fs.path("."), Permissions::from_mode(0o777)).unwrap();
     let path = fs.path("a");
     let arm = || fs::set_permissions(&path, Permissions::from_mode(0o6777)).unwrap();

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 pub(crate) struct Fixture {
     pub(crate) backend: Memory,
     pub(crate) mounted: Option<Mounted>,
-    pub(crate) folder: TempDir,
+    pub(crate) directory: TempDir,
 }
 
 impl Fixture {
@@ -26,7 +26,7 @@ impl Fixture {
         let mut fixture = Self {
             backend: Memory::new(),
             mounted: None,
-            folder: folder(),
+            directory: directory(),
         };
         let mounted = Mounted::active(&fixture.path("."), Arc::new(fixture.backend.clone()), options);
         fixture.mounted = Some(mounted.expect("these tests need root and /dev/fuse"));
@@ -34,7 +34,7 @@ impl Fixture {
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        let point = self.folder.path().join("mnt");
+        let point = self.directory.path().join("mnt");
         if name == "." { point } else { point.join(name) }
     }
 }
@@ -44,16 +44,16 @@ impl Drop for Fixture {
         self.backend.resume();
         self.backend.set_mute(false);
         drop(self.mounted.take());
-        open_folder(&self.path("."));
+        open_directory(&self.path("."));
     }
 }
 
-pub(crate) fn folder() -> TempDir {
+pub(crate) fn directory() -> TempDir {
     tempfile::Builder::new().prefix("holdfast-mount-").tempdir().unwrap()
 }
 
 /// Clears the mount point's immutable flag, which would prevent its removal.
-pub(crate) fn open_folder(path: &Path) {
+pub(crate) fn open_directory(path: &Path) {
     if let Err(error) = unseal(path) {
         eprintln!("{} stays behind: {error}", path.display());
     }

@@ -1,6 +1,6 @@
 //! Tests a mount whose FUSE server is a separate process, which is killed while it waits for a locked page.
 
-use crate::fixture::{comes_true, folder, open_folder};
+use crate::fixture::{comes_true, directory, open_directory};
 use crate::memory::Memory;
 use holdfast_fuse_mount::{Mounted, Options};
 use holdfast_replicator::write::request::Failure;
@@ -49,8 +49,8 @@ fn a_server_that_is_killed_while_it_waits_for_a_page_ends_and_frees_the_writer()
 }
 
 fn ends_by(signal: Signal) {
-    let folder = folder();
-    let point = folder.path().join("mnt");
+    let directory = directory();
+    let point = directory.path().join("mnt");
     let mut server = Command::new(env::current_exe().unwrap())
         .args(["killed::", "--nocapture"])
         .env(SERVE, &point)
@@ -74,7 +74,7 @@ fn ends_by(signal: Signal) {
     let ended = comes_true(|| writer.is_finished() && server.try_wait().unwrap().is_some());
     unmount(&point, UnmountFlags::FORCE | UnmountFlags::DETACH).unwrap();
     server.wait().unwrap();
-    open_folder(&point);
+    open_directory(&point);
     assert!(waited, "the server never waited for the page");
     assert!(ended, "after {signal:?} server and writer wait for each other");
 }

@@ -1,4 +1,4 @@
-use crate::fixture::{Fixture, errno, eventually, folder, open_folder};
+use crate::fixture::{Fixture, directory, errno, eventually, open_directory};
 use crate::memory::{Memory, now_ms};
 use crate::skip::skip;
 use holdfast_fuse_mount::{Backend, MountError, Mounted, Options};
@@ -153,16 +153,16 @@ fn orphans_of_an_earlier_mount_are_reaped() {
     drop(fs);
     drop(file);
     assert_eq!(backend.orphans().unwrap().len(), 1);
-    let folder = folder();
+    let directory = directory();
     let mounted = Mounted::active(
-        &folder.path().join("mnt"),
+        &directory.path().join("mnt"),
         Arc::new(backend.clone()),
         Options::default(),
     )
     .unwrap();
     eventually("the orphan is reaped", || backend.orphans().unwrap().is_empty());
     mounted.end();
-    open_folder(&folder.path().join("mnt"));
+    open_directory(&directory.path().join("mnt"));
 }
 
 #[test]
@@ -187,8 +187,8 @@ fn refused(path: &std::path::Path) -> MountError {
 
 #[test]
 fn a_bad_mount_point_is_refused_and_left_alone() {
-    let folder = folder();
-    let full = folder.path().join("full");
+    let directory = directory();
+    let full = directory.path().join("full");
     fs::create_dir(&full).unwrap();
     fs::write(full.join("precious"), "x").unwrap();
     assert!(refused(&full).to_string().contains("precious"));
@@ -226,7 +226,10 @@ fn a_mount_that_a_dead_daemon_left_is_replaced() {
     assert!(fs::metadata(fs.path(".")).unwrap().is_dir());
     fs.mounted.take().unwrap().end();
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
-    assert!(!table.contains(fs.folder.path().to_str().unwrap()), "no mount is left");
+    assert!(
+        !table.contains(fs.directory.path().to_str().unwrap()),
+        "no mount is left"
+    );
 }
 
 #[test]

@@ -80,7 +80,7 @@ struct State {
     removal: Option<Wait>,
     mute: bool,
     reads_begun: usize,
-    rotten: bool,
+    corrupt: bool,
     mending: Vec<Box<dyn FnOnce() + Send>>,
     reaps: Vec<Ino>,
     unsealed: Arc<AtomicUsize>,
@@ -145,7 +145,7 @@ impl Memory {
 
     /// Makes all file data corrupt. Requests for a repair never complete, as if no peer answered.
     pub(crate) fn rot(&self) {
-        self.state().rotten = true;
+        self.state().corrupt = true;
     }
 
     /// Returns the inodes for which a reap operation was submitted.
@@ -358,8 +358,8 @@ impl Backend for Memory {
         let mut state = self.state();
         state.reads_begun += 1;
         self.speaks.wait_while(&mut state, |state| state.mute);
-        if state.rotten {
-            return Err(Failure::Rotten);
+        if state.corrupt {
+            return Err(Failure::Corrupt);
         }
         let len = state.inode(ino)?.size.saturating_sub(offset).min(len as u64) as usize;
         Ok(state

@@ -1,4 +1,4 @@
-use crate::fixture::{errno, folder, open_folder};
+use crate::fixture::{directory, errno, open_directory};
 use holdfast_fuse_mount::Mounted;
 use parking_lot::Mutex;
 use std::fs;
@@ -8,13 +8,13 @@ use std::sync::Arc;
 struct Standby {
     point: PathBuf,
     mounted: Option<Mounted>,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 impl Drop for Standby {
     fn drop(&mut self) {
         drop(self.mounted.take());
-        open_folder(&self.point);
+        open_directory(&self.point);
     }
 }
 
@@ -22,14 +22,14 @@ impl Drop for Standby {
 fn a_standby_says_where_the_data_are_and_nothing_else() {
     let notice = Arc::new(Mutex::new("not active here; active is n2".to_owned()));
     let said = Arc::clone(&notice);
-    let folder = folder();
-    let point = folder.path().join("mnt");
-    let store = folder.path().join("store");
+    let directory = directory();
+    let point = directory.path().join("mnt");
+    let store = directory.path().join("store");
     let mounted = Mounted::standby(&point, &store, Arc::new(move || said.lock().clone())).unwrap();
     let standby = Standby {
         point,
         mounted: Some(mounted),
-        _folder: folder,
+        _directory: directory,
     };
     let file = standby.point.join("NOT-ACTIVE-HERE");
 

@@ -51,9 +51,9 @@ impl Authority {
     }
 
     /// Reads `ca.pem` and `ca.key` from the directory that `holdfast init` created.
-    pub fn load(folder: &Path, now_unix_ms: u64) -> Result<Self> {
+    pub fn load(directory: &Path, now_unix_ms: u64) -> Result<Self> {
         let read = |name: &str| {
-            let path = folder.join(name);
+            let path = directory.join(name);
             let text = holdfast_config::text::read_pem(&path);
             text.map_err(|source| Error::File {
                 what: "--ca must name the directory `ca` that `holdfast init` created; cannot read",
@@ -66,7 +66,7 @@ impl Authority {
         let wrong = |name: &str, what: &str, error: rcgen::Error| Error::Plan {
             key: "--ca".to_owned(),
             problem: format!("expected {what}"),
-            right: format!("got other contents in {:?} ({error})", folder.join(name)),
+            right: format!("got other contents in {:?} ({error})", directory.join(name)),
         };
         let key = KeyPair::from_pem(&key)
             .map_err(|error| wrong("ca.key", "an unencrypted private key in PEM form", error))?;

@@ -97,7 +97,8 @@ struct Pbx {
     /// A file with the PBX's [[unit]] tables
     #[arg(long, value_name = "FILE")]
     units: Option<PathBuf>,
-    /// Replace the symbolic links of an earlier release with binds, so that package updates work on a standby. This restarts the PBX
+    /// Replace the symbolic links of an earlier release with binds, so that package updates work on a standby. This
+    /// restarts the PBX
     #[arg(long, conflicts_with_all = ["vip", "stop"])]
     from_links: bool,
     /// Add the directories to a cluster that runs the PBX, on the active node. This restarts the PBX

@@ -122,14 +122,14 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
         // Begin or end the work on recordings before the mount changes below, because that work belongs to the mount.
         update_recordings(&mounts, &view);
         // Each role epoch has its own mount, even if two of them follow each other within one term.
-        let active = MountKind::Active(view.reign);
+        let active = MountKind::Active(view.role_epoch);
         match view.role {
             // The node has been elected, and becomes active only after this report. If mounting fails, the next pass
             // tries again.
             Role::Promoting { term } => {
                 lost_since_ms = None;
                 if ensure_mounted(&mounts, active).await {
-                    mounts.local.handle.mounted(view.reign, term);
+                    mounts.local.handle.mounted(view.role_epoch, term);
                 }
             }
             // Another program has unmounted, aborted or covered the mount, so the node must give up the role.
@@ -189,7 +189,7 @@ fn send_changed_settings(local: &LocalNode, last_sent: &mut Option<WriteSettings
 fn update_recordings(mounts: &Mounts, view: &View) {
     let files = || {
         let (kind, mount) = mounts.state().mount.clone()?;
-        let is_of_this_epoch = kind == MountKind::Active(view.reign);
+        let is_of_this_epoch = kind == MountKind::Active(view.role_epoch);
         mount.recordings().filter(|_| is_of_this_epoch).cloned()
     };
     let failover = || {

@@ -19,7 +19,7 @@ use holdfast_proto::software::ImageRequest;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 
-use super::{files, likeness, local_directories, mounts, profiles, services};
+use super::{comparison, files, local_directories, mounts, profiles, services};
 use crate::local_directories::binds;
 use crate::old_data::{aside, is_occupied, is_vacated, set_aside};
 use crate::preflight::network::{find_vip_interface, interfaces};
@@ -77,7 +77,7 @@ pub fn equip(running: &Config, request: &MigrateRequest) -> Result<(Vec<String>,
                     .into_owned(),
                 ..ImageRequest::default()
             };
-            if !images.contains(&wanted) && likeness::compare_image(image, &future.units, &source).is_some() {
+            if !images.contains(&wanted) && comparison::compare_image(image, &future.units, &source).is_some() {
                 images.push(wanted);
             }
         }
@@ -143,8 +143,8 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
             request.accounts.iter(),
             request.images.iter().filter(|_| !request.awaits_equipment),
         );
-        obstacles.extend(accounts.filter_map(|it| likeness::compare_account(it, &future.units, source)));
-        obstacles.extend(images.filter_map(|it| likeness::compare_image(it, &future.units, source)));
+        obstacles.extend(accounts.filter_map(|it| comparison::compare_account(it, &future.units, source)));
+        obstacles.extend(images.filter_map(|it| comparison::compare_image(it, &future.units, source)));
     }
     // Before the operator has confirmed the migration, the old PBX still needs Pacemaker and its mounts.
     if !(request.check_only && request.unconfirmed) {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use holdfast_storage::data::sums::Sum;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::check::Found;
-use holdfast_storage::integrity::repair::{self, Mended, State};
+use holdfast_storage::integrity::repair::{self, RepairOutcome, State};
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::types::{LogIndex, Term};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub enum Write {
 
 impl Write {
     /// Returns the command with which the node carries this out. `done` is dropped if the node refuses.
-    pub fn into_command(self, done: ReplyTo<Vec<Mended>>) -> Command {
+    pub fn into_command(self, done: ReplyTo<Vec<RepairOutcome>>) -> Command {
         let (ordered_in, work) = match self {
             Self::Corrupt(as_of, blocks) => (None, RepairWork::Blocks(as_of, blocks, done)),
             Self::Divergent(term, as_of, blocks) => (Some(term), RepairWork::Blocks(Some(as_of), blocks, done)),
@@ -73,7 +73,7 @@ pub trait Environment: Sync {
     fn inspect(&self, blocks: Vec<BlockId>) -> impl Future<Output = Result<Vec<State>, IntegrityError>> + Send;
     /// Makes a repair. Returns the outcome for each block or key, or `None` if the node has halted or refuses the
     /// write.
-    fn write(&self, write: Write) -> impl Future<Output = Option<Vec<Mended>>> + Send;
+    fn write(&self, write: Write) -> impl Future<Output = Option<Vec<RepairOutcome>>> + Send;
     /// Recomputes the local digest from the stored metadata.
     fn verify_digest(&self) -> impl Future<Output = Result<(), IntegrityError>> + Send;
     /// Marks the local disk as unfit for an active node.

@@ -1,7 +1,5 @@
 //! Repair orders. The active node decides which blocks and keys each replica must replace, and from which peers. That
 //! replica then fetches the data itself, verifies it and writes it.
-//!
-//! `Mended` is the released name for the outcome of writing one repair.
 
 use super::compare::{Difference, Verdict};
 use super::{BATCH, BlockId, Environment, IntegrityError, Write};
@@ -10,7 +8,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use holdfast_storage::data::sums::{self, DAMAGED, HOLE, Sum};
 use holdfast_storage::error::StoreError;
-use holdfast_storage::integrity::repair::{self, Mended};
+use holdfast_storage::integrity::repair::{self, RepairOutcome};
 use holdfast_storage::types::{BLOCK, LogIndex, Term};
 use std::collections::BTreeMap;
 
@@ -184,11 +182,14 @@ pub async fn carry_out(env: &impl Environment, order: RepairOrder) -> Result<Vec
         let written = env.write(Write::Keys(order.term, order.as_of, keys)).await;
         outcomes.extend(written.ok_or(IntegrityError::RoleChanged)?);
     }
-    if outcomes.contains(&Mended::DoesNotHold) {
+    if outcomes.contains(&RepairOutcome::DoesNotHold) {
         undone.push(IntegrityError::WriteLost);
         report_lost_write(env);
     }
-    let repaired = outcomes.iter().filter(|outcome| **outcome == Mended::Done).count();
+    let repaired = outcomes
+        .iter()
+        .filter(|outcome| **outcome == RepairOutcome::Done)
+        .count();
     if repaired > 0 {
         tracing::warn!(
             blocks_and_keys = repaired,

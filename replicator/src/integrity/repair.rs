@@ -2,14 +2,12 @@
 //!
 //! A block whose checksum is known comes from any peer that has data with that checksum. For any other block the
 //! active node compares all replicas at one log index and orders the repair.
-//!
-//! Two released names appear here: `Rotten` means corrupt, and `Mended` is the outcome of writing one repair.
 
 use super::order::{fetch_block, order_repairs, report_lost_write};
 use super::poll::Poll;
 use super::{BATCH, BlockId, Environment, IntegrityError, UnverifiedRetry, Write, compare};
 use futures::future::join_all;
-use holdfast_storage::integrity::repair::{Mended, State};
+use holdfast_storage::integrity::repair::{RepairOutcome, State};
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::store::unverified::Unverified;
 use holdfast_storage::types::BLOCK;
@@ -49,12 +47,12 @@ impl Repaired {
         }
     }
 
-    fn record_outcome(&mut self, block: BlockId, outcome: Mended) {
+    fn record_outcome(&mut self, block: BlockId, outcome: RepairOutcome) {
         match outcome {
-            Mended::Done => self.count += 1,
-            Mended::Sound => {}
-            Mended::Changed => self.undecided.push(block),
-            Mended::DoesNotHold => self.fail(&[block], &IntegrityError::WriteLost),
+            RepairOutcome::Done => self.count += 1,
+            RepairOutcome::Sound => {}
+            RepairOutcome::Changed => self.undecided.push(block),
+            RepairOutcome::DoesNotHold => self.fail(&[block], &IntegrityError::WriteLost),
         }
     }
 }
@@ -90,7 +88,7 @@ async fn repair_by_checksum(env: &impl Environment, blocks: &[BlockId], repaired
     for (block, state) in blocks.iter().zip(states) {
         match state {
             State::Sound => {}
-            State::Rotten(sum) => known.push((*block, sum)),
+            State::Corrupt(sum) => known.push((*block, sum)),
             State::Damaged => unknown.push(*block),
             State::NotYet => repaired.undecided.push(*block),
         }
@@ -136,7 +134,7 @@ async fn repair_by_comparison(env: &impl Environment, blocks: &[BlockId], repair
         match state {
             State::Sound => repaired.count += 1,
             State::NotYet => repaired.undecided.push(*block),
-            State::Rotten(_) | State::Damaged => repaired.fail(&[*block], &reason),
+            State::Corrupt(_) | State::Damaged => repaired.fail(&[*block], &reason),
         }
     }
 }

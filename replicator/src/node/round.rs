@@ -169,7 +169,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     fn flush_group_commit(&mut self) {
         // On a follower, the leader may have asked for the sync.
         let mut is_urgent = std::mem::take(&mut self.is_sync_requested);
-        let is_awaited = self.sequencer.urgency.take() || self.switchover.is_some();
+        let is_awaited = self.sequencer.predictor.take() || self.switchover.is_some();
         if is_awaited && self.core.is_leader() && self.core.last() > self.sync_requested_up_to {
             is_urgent = true;
             self.sync_requested_up_to = self.core.last();

@@ -42,7 +42,7 @@ pub use standby::Unfit;
 use crate::raft::fingerprints::Fingerprints;
 use crate::raft::lease::{Lease, Timing};
 use crate::raft::memory_log::{MemoryLog, OldEntries, Wanted};
-use crate::raft::unclean_start::{Forgetful, Permission, Position};
+use crate::raft::unclean_start::{Permission, Position, UncleanStart};
 use crate::raft::wire::PeerMessage;
 use bytes::Bytes;
 use holdfast_health::catalog::Findings;
@@ -210,7 +210,7 @@ pub struct Core<O: OldEntries> {
     lease: Lease,
     vip_gate: vip_gate::VipGate,
     /// The election rules that apply after an unclean shutdown, until this node has caught up or is elected.
-    unclean_start: Option<Forgetful>,
+    unclean_start: Option<UncleanStart>,
     /// The BOOTTIME at which an election was decided by the durable logs alone. Some received entries may be missing.
     durable_alone_ms: Option<u64>,
     /// The BOOTTIME at which all three nodes held an election after more than one of them had crashed. Entries that
@@ -373,7 +373,7 @@ impl<O: OldEntries> Core<O> {
         let node = RawNode::new(&raft_config, log, &slog::Logger::root(slog::Discard, slog::o!()))?;
 
         // After an unclean shutdown, the node may have lost entries that it had confirmed as received.
-        let unclean_start = (!start.clean).then(|| Forgetful::new(config.forgetful_wait_ms));
+        let unclean_start = (!start.clean).then(|| UncleanStart::new(config.forgetful_wait_ms));
         // At a restart raft-rs forgets which leader it followed, but that leader's lease may still be valid. A store
         // that has never seen a term has not followed any leader.
         let silent_until_tick = if hard_state.term.0 == 0 {

@@ -1,7 +1,8 @@
 //! Translates between findings and the flags and sentences that earlier releases send and expect.
 //!
-//! A *finding* is one fault or drawback of a node (see `holdfast_health::placement`). Earlier releases know no findings. They
-//! describe a node with four flags in its state message, and give the reason for a handover as a sentence.
+//! A *finding* is one fault or drawback of a node (see `holdfast_health::placement`). Earlier releases know no
+//! findings. They describe a node with four flags in its state message, and give the reason for a handover as a
+//! sentence.
 
 use holdfast_health::catalog::{Finding, Findings, Grade, Rule};
 use holdfast_health::placement::Reason;

@@ -17,9 +17,9 @@ pub struct Position {
 }
 
 /// The state of a node that started after an unclean shutdown and has not caught up yet. Such a node is called
-/// *forgetful* in released names.
+/// *forgetful* in JSON and the configuration.
 #[derive(Debug)]
-pub struct Forgetful {
+pub struct UncleanStart {
     /// How long to wait for the third node.
     wait_ms: u64,
     /// The time since which exactly one peer has been present.
@@ -44,7 +44,7 @@ pub enum Permission {
     DurableAlone,
 }
 
-impl Forgetful {
+impl UncleanStart {
     pub fn new(wait_ms: u64) -> Self {
         Self {
             wait_ms,
@@ -117,14 +117,14 @@ mod tests {
 
     #[test]
     fn with_all_three_present_only_the_longest_log_may_win() {
-        let forgetful = Forgetful::new(10_000);
+        let forgetful = UncleanStart::new(10_000);
         assert_eq!(forgetful.permits(0, OWN, OWN, &[LONGER, OWN]), Permission::No);
         assert_eq!(forgetful.permits(0, LONGER, OWN, &[LONGER, OWN]), Permission::All);
     }
 
     #[test]
     fn the_durable_logs_decide_only_after_waiting_with_one_peer_present() {
-        let mut forgetful = Forgetful::new(10_000);
+        let mut forgetful = UncleanStart::new(10_000);
         forgetful.observe(0, 0);
         assert_eq!(forgetful.permits(60_000, OWN, OWN, &[]), Permission::No);
         forgetful.observe(60_000, 1);
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn the_wait_restarts_when_the_third_node_appears() {
-        let mut forgetful = Forgetful::new(10_000);
+        let mut forgetful = UncleanStart::new(10_000);
         forgetful.observe(0, 1);
         forgetful.observe(9_000, 2);
         forgetful.observe(20_000, 1);
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn the_wait_for_a_third_node_that_is_never_elected_is_bounded() {
-        let mut forgetful = Forgetful::new(10_000);
+        let mut forgetful = UncleanStart::new(10_000);
         for now_ms in (0..30_000).step_by(1000) {
             forgetful.observe(now_ms, 1 + (now_ms / 1000 % 2) as usize);
             assert_eq!(forgetful.permits(now_ms, OWN, OWN, &[OWN, LONGER]), Permission::No);
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_leader_of_a_new_term_sets_a_new_catch_up_target() {
-        let mut forgetful = Forgetful::new(10_000);
+        let mut forgetful = UncleanStart::new(10_000);
         forgetful.leader_spoke(3, 100);
         forgetful.leader_spoke(3, 120);
         forgetful.holds(3, 100);

@@ -18,7 +18,7 @@ use crate::write::request::{Done, Failure, Request, Scope};
 use holdfast_storage::RealStore;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::check::Part;
-use holdfast_storage::integrity::repair::{Mended, State};
+use holdfast_storage::integrity::repair::{RepairOutcome, State};
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::meta::digest::Mismatch;
 use holdfast_storage::snapshot::RealSnapshot;
@@ -29,7 +29,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::mpsc;
 
 /// A read that found corrupt blocks. It continues after a repair has been attempted.
-pub struct Rotten {
+pub struct Corrupt {
     pub ino: Ino,
     pub offset: u64,
     pub len: usize,
@@ -38,7 +38,7 @@ pub struct Rotten {
 }
 
 /// The most reads that may wait for a repair.
-const ROTTEN_MAX: usize = 256;
+const CORRUPT_MAX: usize = 256;
 
 /// Sends commands to the node and reads its shared state. It can be cloned and used from any thread.
 #[derive(Clone)]
@@ -50,8 +50,8 @@ pub struct Handle {
     epoch: RoleEpoch,
     pub(crate) shared: Arc<RealShared>,
     pub(crate) view: Watch,
-    /// The queue of the task that repairs blocks for waiting reads. `mend_reads` sets it.
-    repairer: Arc<OnceLock<mpsc::Sender<Rotten>>>,
+    /// The queue of the task that repairs blocks for waiting reads. `repair_reads` sets it.
+    repairer: Arc<OnceLock<mpsc::Sender<Corrupt>>>,
 }
 
 impl Handle {
@@ -279,8 +279,8 @@ impl Handle {
         self.send(Command::Agent(facts));
     }
 
-    /// Gives the active role to the named standby, or to the one that `holdfast_health::placement::place` prefers, and returns
-    /// the new active node's name.
+    /// Gives the active role to the named standby, or to the one that `holdfast_health::placement::place` prefers, and
+    /// returns the new active node's name.
     pub async fn switch_over(&self, to: Option<String>) -> Result<String, SwitchoverError> {
         let (done, outcome) = channel::one();
         self.send(Command::Switchover { to, done });
@@ -353,7 +353,7 @@ impl Handle {
     }
 
     /// Repairs blocks or keys. Returns `None` if applying has stopped or the node refuses the write.
-    pub async fn write_repair(&self, write: Write) -> Option<Vec<Mended>> {
+    pub async fn write_repair(&self, write: Write) -> Option<Vec<RepairOutcome>> {
         let (done, outcome) = channel::one();
         self.send(write.into_command(done));
         outcome.await.ok()
@@ -371,20 +371,20 @@ impl Handle {
     }
 
     /// Returns a channel of reads that found corruption. From now on, such reads wait for the receiver to repair it.
-    pub fn mend_reads(&self) -> mpsc::Receiver<Rotten> {
-        let (rotten, reads) = mpsc::channel(ROTTEN_MAX);
+    pub fn repair_reads(&self) -> mpsc::Receiver<Corrupt> {
+        let (corrupt, reads) = mpsc::channel(CORRUPT_MAX);
         // There is only one caller. A second one would get a channel that stays empty.
-        let _ = self.repairer.set(rotten);
+        let _ = self.repairer.set(corrupt);
         reads
     }
 
     /// Queues a read for repair. Returns it if there is no repairer or the queue is full.
-    pub fn mend_read(&self, rotten: Rotten) -> Result<(), Rotten> {
+    pub fn repair_read(&self, corrupt: Corrupt) -> Result<(), Corrupt> {
         let Some(repairer) = self.repairer.get() else {
-            return Err(rotten);
+            return Err(corrupt);
         };
-        repairer.try_send(rotten).map_err(|full| match full {
-            mpsc::error::TrySendError::Full(rotten) | mpsc::error::TrySendError::Closed(rotten) => rotten,
+        repairer.try_send(corrupt).map_err(|full| match full {
+            mpsc::error::TrySendError::Full(corrupt) | mpsc::error::TrySendError::Closed(corrupt) => corrupt,
         })
     }
 

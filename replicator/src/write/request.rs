@@ -24,7 +24,7 @@ pub enum Failure {
     Unreadable,
     /// The local data is corrupt. A peer may have an intact copy.
     #[error("the local store has corrupt blocks")]
-    Rotten,
+    Corrupt,
 }
 
 /// The callback that receives the outcome of a request.

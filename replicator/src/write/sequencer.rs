@@ -103,7 +103,7 @@ pub struct Sequencer<D: Disk = RealDisk, M: Meta = Rocks> {
     /// The timestamp that was used for planning last.
     last_timestamp: Time,
     /// Decides whether the new changes are synced at once.
-    pub urgency: FsyncPredictor,
+    pub predictor: FsyncPredictor,
     /// The changes that were sequenced since the core's output was last handed out.
     pub linger: Linger,
     /// True when this node, or the standby with more space, has no room for more data.
@@ -142,7 +142,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             predicted_at_last_tick: 0,
             synced,
             last_timestamp: Time::default(),
-            urgency: FsyncPredictor::default(),
+            predictor: FsyncPredictor::default(),
             linger: Linger::default(),
             full: false,
             spent: false,
@@ -343,20 +343,20 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             Op::Write { ino, offset, .. } => {
                 // An fsync that the cache has answered never reached the sequencer, so the predictor learns of it here.
                 if self.synced.take_asked(*ino) {
-                    self.urgency.was_synced(*ino);
+                    self.predictor.was_synced(*ino);
                 }
-                self.urgency.changed(*ino, *offset == 0);
+                self.predictor.changed(*ino, *offset == 0);
             }
             Op::SetAttr { ino, .. }
             | Op::Fallocate { ino, .. }
             | Op::SetXattr { ino, .. }
-            | Op::RemoveXattr { ino, .. } => self.urgency.changed(*ino, false),
+            | Op::RemoveXattr { ino, .. } => self.predictor.changed(*ino, false),
             Op::Link { parent, .. } | Op::Unlink { parent, .. } | Op::Rmdir { parent, .. } => {
-                self.urgency.changed_names(*parent);
+                self.predictor.changed_names(*parent);
             }
             Op::Rename { from, to, .. } => {
-                self.urgency.changed_names(*from);
-                self.urgency.changed_names(*to);
+                self.predictor.changed_names(*from);
+                self.predictor.changed_names(*to);
             }
             // A new file is written before it is synced, so a sync now would only delay the one that matters. No caller
             // waits for the other operations.
@@ -367,7 +367,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
 
     /// Answers the request at once, or when the entry at `index` has reached the state `wait`.
     fn answer_when(&mut self, index: LogIndex, wait: Wait, request: Request, reply: Reply) {
-        let is_one_by_one = matches!(&request.op, Op::Write { ino, .. } if self.urgency.is_one_by_one(*ino));
+        let is_one_by_one = matches!(&request.op, Op::Write { ino, .. } if self.predictor.is_one_by_one(*ino));
         let done = request.done;
         let answer: Answer = Box::new(move |outcome| done(outcome.map(|()| reply)));
         match wait {
@@ -380,7 +380,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             Wait::Received => self.awaiting_receipt.push(index.0, request.deadline_ms, answer),
             Wait::Committed => {
                 // Start the sync at once. Like an fsync, this wait also covers the names that lead to the file.
-                self.urgency.now();
+                self.predictor.now();
                 let index_with_names = index.0.max(self.synced.names());
                 self.awaiting_commit.push(index_with_names, request.deadline_ms, answer);
             }
@@ -394,7 +394,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             Scope::All => (last_index, None),
             Scope::File(ino) => (self.synced.needs(ino), Some(ino)),
         };
-        self.urgency.synced(file);
+        self.predictor.synced(file);
         self.awaiting_commit.push(index, deadline_ms, answer);
     }
 
@@ -405,7 +405,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             && self.awaiting_commit.is_empty()
             && self.awaiting_predicted_commit.is_empty()
             && self.queue.is_empty()
-            && !self.urgency.is_urgent()
+            && !self.predictor.is_urgent()
     }
 
     /// Builds the sync request for the standbys. If no caller waits for a receipt, `synced_only` tells them to answer

@@ -6,7 +6,7 @@ use crate::data::sums;
 use crate::disk::Disk;
 use crate::disk::aligned::AlignedBuf;
 use crate::error::{StoreError, chain};
-use crate::integrity::repair::{Block, Key, Mended, Since, State};
+use crate::integrity::repair::{Block, Key, RepairOutcome, Since, State};
 use crate::meta::digest::Mismatch;
 use crate::meta::key;
 use crate::meta::key::is_own;
@@ -34,7 +34,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             sums::HOLE => State::Sound,
             sums::DAMAGED => State::Damaged,
             sum if self.has_on_disk(ino, number, sum) => State::Sound,
-            sum => State::Rotten(sum),
+            sum => State::Corrupt(sum),
         })
     }
 
@@ -49,8 +49,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     ///
     /// The data is synced before its checksum is stored, so a crash between the two steps leaves the block still in
     /// need of repair. An `Err` comes from the metadata database or a checkpoint. A failed write or sync of a block
-    /// gives `Mended::DoesNotHold`.
-    pub fn mend_blocks(&mut self, blocks: &[Block], since: &Since) -> Result<Vec<Mended>, StoreError> {
+    /// gives `RepairOutcome::DoesNotHold`.
+    pub fn repair_blocks(&mut self, blocks: &[Block], since: &Since) -> Result<Vec<RepairOutcome>, StoreError> {
         self.release_bypassed(blocks.iter().map(|block| block.ino))?;
         let bypasses = self.store.placements.clone();
         let _paused = bypasses.pause();
@@ -59,7 +59,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         let mut unsynced_files = BTreeSet::new();
         for block in blocks {
             let outcome = self.write_block(block, since)?;
-            if outcome == Mended::Done {
+            if outcome == RepairOutcome::Done {
                 unsynced_files.insert(block.ino);
             }
             outcomes.push(outcome);
@@ -70,17 +70,17 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         for (block, outcome) in blocks.iter().zip(&mut outcomes) {
             let ino = block.ino;
             let number = block.number;
-            if *outcome != Mended::Done {
+            if *outcome != RepairOutcome::Done {
                 continue;
             }
             if unsynced_files.contains(&ino) || !(block.is == sums::HOLE || self.has_on_disk(ino, number, block.is)) {
-                *outcome = Mended::DoesNotHold;
+                *outcome = RepairOutcome::DoesNotHold;
                 continue;
             }
             self.sums.set(&self.store.meta, ino, number, block.is)?;
         }
         // Flush the checksums, because no log entry would redo them.
-        if outcomes.contains(&Mended::Done) {
+        if outcomes.contains(&RepairOutcome::Done) {
             let mut changes = Vec::new();
             self.sums.flush(&mut changes, &mut self.digest);
             self.store_repair(changes)?;
@@ -104,29 +104,29 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     }
 
     /// Writes one block to its data file, but only if the peer's data is certain to be the current content.
-    fn write_block(&mut self, block: &Block, since: &Since) -> Result<Mended, StoreError> {
+    fn write_block(&mut self, block: &Block, since: &Since) -> Result<RepairOutcome, StoreError> {
         let ino = block.ino;
         let number = block.number;
         if self.is_redoing() {
-            return Ok(Mended::Changed);
+            return Ok(RepairOutcome::Changed);
         }
         let stored = self.sums.get(&self.store.meta, ino, number)?;
         if stored == block.is {
             // The stored checksum matches the peer's data, so that data is correct whatever has changed since.
             if stored == sums::HOLE || self.has_on_disk(ino, number, stored) {
-                return Ok(Mended::Sound);
+                return Ok(RepairOutcome::Sound);
             }
         } else if since.has_block(ino, number) || (block.by_one && stored != sums::DAMAGED) {
-            return Ok(Mended::Changed);
+            return Ok(RepairOutcome::Changed);
         }
         let inode = self.store.meta.get(&key::inode(ino))?;
-        // A missing or undecodable inode must be repaired by `mend_keys` first.
+        // A missing or undecodable inode must be repaired by `repair_keys` first.
         let Some(Ok(inode)) = inode.as_ref().map(Inode::decode) else {
-            return Ok(Mended::Changed);
+            return Ok(RepairOutcome::Changed);
         };
         // No data may be written beyond the end of the file.
         if number * BLOCK >= inode.size && block.is != sums::HOLE {
-            return Ok(Mended::Changed);
+            return Ok(RepairOutcome::Changed);
         }
         // The log reads bypassed blocks from the data file, so they must stay as they are.
         let bypassed = self.store.placements.range_of(ino);
@@ -134,7 +134,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             .as_ref()
             .is_some_and(|bypassed| number * BLOCK >= bypassed.start)
         {
-            return Ok(Mended::Changed);
+            return Ok(RepairOutcome::Changed);
         }
         let data = &self.store.data;
         let written = if block.is == sums::HOLE {
@@ -153,37 +153,37 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             }
         });
         Ok(if log_if_failed(&written) {
-            Mended::Done
+            RepairOutcome::Done
         } else {
-            Mended::DoesNotHold
+            RepairOutcome::DoesNotHold
         })
     }
 
     /// Repairs metadata keys. The changes are flushed before this returns, because no log entry would redo them.
-    pub fn mend_keys(&mut self, keys: &[Key], since: &Since) -> Result<Vec<Mended>, StoreError> {
+    pub fn repair_keys(&mut self, keys: &[Key], since: &Since) -> Result<Vec<RepairOutcome>, StoreError> {
         self.release_bypassed(keys.iter().filter_map(|repair| key::owner(&repair.key)))?;
         let bypasses = self.store.placements.clone();
         let _paused = bypasses.pause();
-        let outcomes = keys.iter().map(|repair| self.mend_key(repair, since));
-        let outcomes: Vec<Mended> = outcomes.collect::<Result<_, _>>()?;
-        if outcomes.contains(&Mended::Done) {
+        let outcomes = keys.iter().map(|repair| self.repair_key(repair, since));
+        let outcomes: Vec<RepairOutcome> = outcomes.collect::<Result<_, _>>()?;
+        if outcomes.contains(&RepairOutcome::Done) {
             self.store.meta.flush()?;
         }
         Ok(outcomes)
     }
 
     /// Repairs one key, without flushing the database.
-    pub(crate) fn mend_key(&mut self, repair: &Key, since: &Since) -> Result<Mended, StoreError> {
+    pub(crate) fn repair_key(&mut self, repair: &Key, since: &Since) -> Result<RepairOutcome, StoreError> {
         if self.is_redoing() || is_own(&repair.key) || since.has_key(&repair.key) {
-            return Ok(Mended::Changed);
+            return Ok(RepairOutcome::Changed);
         }
         if self.store.meta.get(&repair.key)? == repair.value {
-            return Ok(Mended::Sound);
+            return Ok(RepairOutcome::Sound);
         }
         let mut changes = Vec::new();
         let ino = key::owner(&repair.key).filter(|_| repair.key.first() == Some(&key::kind::INODE));
         if ino.is_some_and(|ino| self.has_bypassed(ino)) {
-            return Ok(Mended::Changed);
+            return Ok(RepairOutcome::Changed);
         }
         // The data file is changed first, so that the metadata stays as it is if the disk fails.
         match (&repair.value, ino) {
@@ -192,7 +192,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 if let Some(ino) = ino
                     && !self.truncate_to_inode(ino, value, &mut changes)?
                 {
-                    return Ok(Mended::DoesNotHold);
+                    return Ok(RepairOutcome::DoesNotHold);
                 }
             }
             (None, ino) => {
@@ -200,7 +200,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 if let Some(ino) = ino {
                     // Once the inode is deleted, nothing else would ever remove its data file.
                     if !log_if_failed(&self.store.data.remove(ino)) {
-                        return Ok(Mended::DoesNotHold);
+                        return Ok(RepairOutcome::DoesNotHold);
                     }
                     self.sums.purge(&self.store.meta, ino, &mut changes, &mut self.digest)?;
                 }
@@ -214,7 +214,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         let mut settled = Settled::default();
         settled.keys.insert(repair.key.clone(), repair.value.clone());
         self.store.overlay.applied(self.store.applied(), &settled);
-        Ok(Mended::Done)
+        Ok(RepairOutcome::Done)
     }
 
     /// Truncates a file's data and checksums to the size in its repaired inode. Stale data beyond the end would

@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// The number of directories that hold data files. The low bits of the inode number select the directory.
-const FOLDERS: u64 = 256;
+const DIRECTORIES: u64 = 256;
 /// Reads and writes of at least this length normally bypass the page cache. The mount has its own cache and a standby
 /// serves no reads, so a second cached copy would only cost memory and time.
 pub(crate) const LARGE: usize = 256 << 10;
@@ -65,30 +65,30 @@ struct Dirty<D: Disk> {
     /// because one that is opened later may not see earlier writeback errors. No descriptor is kept once there are so
     /// many files that the whole file system will be synced.
     files: BTreeMap<Ino, Option<Arc<D::File>>>,
-    folders: BTreeSet<u64>,
+    directories: BTreeSet<u64>,
 }
 
 impl<D: Disk> Default for Dirty<D> {
     fn default() -> Self {
         Self {
             files: BTreeMap::new(),
-            folders: BTreeSet::new(),
+            directories: BTreeSet::new(),
         }
     }
 }
 
-fn folder(ino: Ino) -> u64 {
-    ino.0 % FOLDERS
+fn directory_number(ino: Ino) -> u64 {
+    ino.0 % DIRECTORIES
 }
 
 /// Returns the path of an inode's data file, relative to the store's directory.
 pub fn path(ino: Ino) -> String {
-    format!("data/{:02x}/{:016x}", folder(ino), ino.0)
+    format!("data/{:02x}/{:016x}", directory_number(ino), ino.0)
 }
 
 /// Returns the directory that holds an inode's data file.
 pub(crate) fn directory(ino: Ino) -> String {
-    format!("data/{:02x}", folder(ino))
+    format!("data/{:02x}", directory_number(ino))
 }
 
 /// Returns a function that turns the outcome of a request whose tag is an inode number into the store's error.
@@ -100,12 +100,15 @@ impl<D: Disk> DataFiles<D> {
     pub fn format(disk: &D) -> Result<(), StoreError> {
         let make = |path: &str| disk.create_dir(path).map_err(StoreError::disk("making", path));
         make("data")?;
-        for folder in 0..FOLDERS {
-            let folder = format!("data/{folder:02x}");
-            make(&folder)?;
+        for directory_number in 0..DIRECTORIES {
+            let directory_number = format!("data/{directory_number:02x}");
+            make(&directory_number)?;
             // Remove the files of a partly deleted store, because the new store will use the same names.
-            for file in disk.list(&folder).map_err(StoreError::disk("listing", &folder))? {
-                let path = format!("{folder}/{file}");
+            for file in disk
+                .list(&directory_number)
+                .map_err(StoreError::disk("listing", &directory_number))?
+            {
+                let path = format!("{directory_number}/{file}");
                 disk.remove(&path).map_err(StoreError::disk("removing", &path))?;
             }
         }
@@ -160,7 +163,7 @@ impl<D: Disk> DataFiles<D> {
             Ok(file) => {
                 // A failed log bypass leaves an empty file whose name may not be durable.
                 if file.len().map_err(StoreError::disk("reading the length of", &path))? == 0 {
-                    self.dirty().folders.insert(folder(ino));
+                    self.dirty().directories.insert(directory_number(ino));
                 }
                 file
             }
@@ -178,7 +181,7 @@ impl<D: Disk> DataFiles<D> {
                         },
                     )
                     .map_err(StoreError::disk("making", &path))?;
-                self.dirty().folders.insert(folder(ino));
+                self.dirty().directories.insert(directory_number(ino));
                 file
             }
             Err(error) => return Err(StoreError::disk("opening", &path)(error)),
@@ -353,7 +356,7 @@ impl<D: Disk> DataFiles<D> {
         }
         let mut dirty = self.dirty();
         dirty.files.remove(&ino);
-        dirty.folders.insert(folder(ino));
+        dirty.directories.insert(directory_number(ino));
         Ok(())
     }
 
@@ -368,8 +371,8 @@ impl<D: Disk> DataFiles<D> {
     /// Returns all inodes that have a data file, in no particular order.
     pub(crate) fn list(&self) -> Result<Vec<Ino>, StoreError> {
         let mut found = Vec::new();
-        for folder in 0..FOLDERS {
-            let path = format!("data/{folder:02x}");
+        for directory_number in 0..DIRECTORIES {
+            let path = format!("data/{directory_number:02x}");
             let names = self.disk.list(&path).map_err(StoreError::disk("listing", &path))?;
             let number = |name: &String| u64::from_str_radix(name, 16).ok().map(Ino);
             found.extend(names.iter().filter_map(number));
@@ -413,8 +416,8 @@ impl<D: Disk> DataFiles<D> {
             .into_iter()
             .filter_map(|(ino, file)| Some(Io::sync(file?, ino.0)));
         self.disk.run(depth, syncs).try_for_each(checked("syncing"))?;
-        for folder in dirty.folders {
-            let path = format!("data/{folder:02x}");
+        for directory_number in dirty.directories {
+            let path = format!("data/{directory_number:02x}");
             self.disk.sync_dir(&path).map_err(StoreError::disk("syncing", &path))?;
         }
         Ok(())
@@ -432,7 +435,7 @@ impl<D: Disk> DataFiles<D> {
         };
         let written = self.disk.open(&path, how).and_then(|file| file.write_at(block, offset));
         if is_new {
-            self.dirty().folders.insert(folder(ino));
+            self.dirty().directories.insert(directory_number(ino));
         }
         written.map_err(StoreError::disk("writing", &path))
     }

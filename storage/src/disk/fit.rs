@@ -34,17 +34,17 @@ pub fn unsuitable_kind(kind: i64) -> Option<&'static str> {
         .map(|(_, name)| *name)
 }
 
-/// Fails if the file system of `folder` cannot hold a store. Call it before a store is created there. `disk` must refer
-/// to the same directory.
-pub fn refuse_unfit<D: Disk>(disk: &D, folder: &Path) -> Result<(), StoreError> {
-    let kind = rustix::fs::statfs(folder).map_or(0, |stat| stat.f_type);
+/// Fails if the file system of `directory` cannot hold a store. Call it before a store is created there. `disk` must
+/// refer to the same directory.
+pub fn refuse_unfit<D: Disk>(disk: &D, directory: &Path) -> Result<(), StoreError> {
+    let kind = rustix::fs::statfs(directory).map_or(0, |stat| stat.f_type);
     if let Some(name) = unsuitable_kind(kind) {
         return Err(StoreError::Identity {
-            path: folder.display().to_string(),
+            path: directory.display().to_string(),
             why: format!("it is on {name}, which does not guarantee that synced data is on a local disk; {ADVICE}"),
         });
     }
-    probe(disk, folder)?;
+    probe(disk, directory)?;
     disk.remove(PROBE).map_err(StoreError::disk("removing", PROBE))
 }
 
@@ -103,7 +103,7 @@ pub fn refuse_limits(store: &Path, log_files: u64) -> Result<(), StoreError> {
         .map_or(Ok(()), |why| Err(StoreError::Identity { path, why }))
 }
 
-fn probe<D: Disk>(disk: &D, folder: &Path) -> Result<(), StoreError> {
+fn probe<D: Disk>(disk: &D, directory: &Path) -> Result<(), StoreError> {
     let how = OpenHow {
         create: true,
         direct: false,
@@ -112,7 +112,7 @@ fn probe<D: Disk>(disk: &D, folder: &Path) -> Result<(), StoreError> {
     let unfit = |what: &str| {
         let why = format!("its file system cannot {what}; {ADVICE}");
         move |source: io::Error| StoreError::Identity {
-            path: folder.display().to_string(),
+            path: directory.display().to_string(),
             why: format!("{why} ({source})"),
         }
     };
@@ -158,9 +158,9 @@ mod tests {
 
     #[test]
     fn nothing_is_left_of_the_trial() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let disk = RealDisk::open(folder.path()).expect("opens");
-        refuse_unfit(&disk, folder.path()).expect("this machine's file system will do");
+        let directory = tempfile::tempdir().expect("a folder");
+        let disk = RealDisk::open(directory.path()).expect("opens");
+        refuse_unfit(&disk, directory.path()).expect("this machine's file system will do");
         assert_eq!(disk.list("").expect("lists"), [""; 0]);
     }
 }

@@ -27,7 +27,7 @@ pub struct RealDisk {
 #[derive(Debug)]
 struct Root {
     path: PathBuf,
-    folder: File,
+    directory: File,
     is_writable: bool,
 }
 
@@ -51,14 +51,14 @@ impl RealDisk {
     }
 
     fn open_as(root: &Path, is_writable: bool) -> io::Result<Self> {
-        let folder = File::open(root)?;
-        if !folder.metadata()?.is_dir() {
+        let directory = File::open(root)?;
+        if !directory.metadata()?.is_dir() {
             return Err(io::Error::from(io::ErrorKind::NotADirectory));
         }
         Ok(Self {
             root: Arc::new(Root {
                 path: root.to_owned(),
-                folder,
+                directory,
                 is_writable,
             }),
         })
@@ -98,7 +98,7 @@ impl Disk for RealDisk {
     }
 
     fn allocated(&self, path: &str) -> io::Result<u64> {
-        match rustix::fs::statat(&self.root.folder, path, AtFlags::empty()) {
+        match rustix::fs::statat(&self.root.directory, path, AtFlags::empty()) {
             Ok(stat) => Ok(stat.st_blocks as u64 * 512),
             Err(Errno::NOENT) => Ok(0),
             Err(error) => Err(error.into()),
@@ -143,7 +143,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        Ok(rustix::fs::syncfs(&self.root.folder)?)
+        Ok(rustix::fs::syncfs(&self.root.directory)?)
     }
 
     fn descriptor_limit(&self) -> u64 {
@@ -151,7 +151,7 @@ impl Disk for RealDisk {
     }
 
     fn space(&self) -> io::Result<Space> {
-        let stat = rustix::fs::fstatvfs(&self.root.folder)?;
+        let stat = rustix::fs::fstatvfs(&self.root.directory)?;
         // A file system that allocates inodes dynamically reports a total of 0.
         let no_limit = stat.f_files == 0;
         // Blocks that the file system reserves are neither used nor available, and `df` leaves them out of `Use%` too.

@@ -80,7 +80,7 @@ pub(crate) fn remove<D: Disk>(disk: &D, path: &str) -> Result<(), StoreError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         removed => removed.map_err(StoreError::disk("removing", path))?,
     }
-    let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
-    disk.sync_dir(folder)
+    let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
+    disk.sync_dir(directory)
         .map_err(StoreError::disk("syncing the directory of", path))
 }

@@ -32,7 +32,7 @@ pub enum StoreError {
         source: io::Error,
     },
     #[error("inode {ino}, block at {offset}: checksum mismatch on disk")]
-    Rot { ino: Ino, offset: u64 },
+    Corrupt { ino: Ino, offset: u64 },
     #[error("inode {ino}, block at {offset}: checksum mismatch in the data received from a peer")]
     Garbled { ino: Ino, offset: u64 },
     #[error("inode {ino}, block at {offset}: the block changes too often to be read consistently")]

@@ -1,5 +1,5 @@
 //! The types and reads that a repair uses. A peer supplies only data that has exactly the requested checksum. The node
-//! under repair stores only data that is certain to be still current (`Applier::mend_blocks`, `mend_keys`).
+//! under repair stores only data that is certain to be still current (`Applier::repair_blocks`, `repair_keys`).
 
 use crate::data::sums::{self, Sum};
 use crate::disk::Disk;
@@ -20,7 +20,7 @@ pub enum State {
     /// The block is a hole, or its data matches its checksum.
     Sound,
     /// The block is unreadable, or its data does not match this stored checksum.
-    Rotten(Sum),
+    Corrupt(Sum),
     /// The block was found corrupt during a partial overwrite, so only the peers know its correct checksum.
     Damaged,
     /// The state is not known yet, because redo is still running or the disk is too slow.
@@ -135,7 +135,7 @@ impl Since {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mended {
+pub enum RepairOutcome {
     Done,
     /// The block or key was already correct.
     Sound,

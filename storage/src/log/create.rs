@@ -3,7 +3,7 @@
 
 use super::format::{self, Geometry, Hash};
 use super::grow;
-use super::segments::{DESCRIPTION, FOLDER, NEW_DESCRIPTION, free_path};
+use super::segments::{DESCRIPTION, DIRECTORY, NEW_DESCRIPTION, free_path};
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::LogError;
@@ -23,14 +23,14 @@ pub(super) fn create<D: Disk>(disk: &D, geometry: Geometry, log_id: Hash) -> Res
             segments,
         });
     }
-    disk.create_dir(FOLDER)
-        .map_err(LogError::io("creating the directory", FOLDER))?;
+    disk.create_dir(DIRECTORY)
+        .map_err(LogError::io("creating the directory", DIRECTORY))?;
     disk.sync_dir("")
-        .map_err(LogError::io("syncing the parent directory", FOLDER))?;
+        .map_err(LogError::io("syncing the parent directory", DIRECTORY))?;
     let names = disk
-        .list(FOLDER)
-        .map_err(LogError::io("listing the directory", FOLDER))?;
-    if names.iter().any(|name| format!("{FOLDER}/{name}") == DESCRIPTION) {
+        .list(DIRECTORY)
+        .map_err(LogError::io("listing the directory", DIRECTORY))?;
+    if names.iter().any(|name| format!("{DIRECTORY}/{name}") == DESCRIPTION) {
         return Err(LogError::AlreadyFormatted);
     }
     let zeros = zeros(geometry);
@@ -44,8 +44,8 @@ pub(super) fn create<D: Disk>(disk: &D, geometry: Geometry, log_id: Hash) -> Res
         );
     }
     remove_others(disk, &names, geometry)?;
-    disk.sync_dir(FOLDER)
-        .map_err(LogError::io("syncing the directory", FOLDER))?;
+    disk.sync_dir(DIRECTORY)
+        .map_err(LogError::io("syncing the directory", DIRECTORY))?;
     describe(disk, geometry, log_id).map_err(LogError::io("writing", DESCRIPTION))
 }
 
@@ -84,10 +84,10 @@ fn fill<F: DiskFile>(file: &F, len: u64, zeros: &[u8]) -> io::Result<()> {
 
 /// Returns true if the log on this disk was ever written to, whether or not it is still intact.
 pub fn was_used<D: Disk>(disk: &D) -> Result<bool, LogError> {
-    match disk.list(FOLDER) {
+    match disk.list(DIRECTORY) {
         Ok(names) => Ok(names.iter().any(|name| name.ends_with(".seg"))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(LogError::io("listing the directory", FOLDER)(error)),
+        Err(error) => Err(LogError::io("listing the directory", DIRECTORY)(error)),
     }
 }
 
@@ -99,18 +99,18 @@ pub(super) fn give_up<D: Disk>(disk: &D, new_id: Hash) -> Result<(), LogError> {
     // chosen below.
     grow::finish(disk, geometry)?;
     let names = disk
-        .list(FOLDER)
-        .map_err(LogError::io("listing the directory", FOLDER))?;
+        .list(DIRECTORY)
+        .map_err(LogError::io("listing the directory", DIRECTORY))?;
     let mut free_paths = (0..)
         .map(free_path)
-        .filter(|path| !names.iter().any(|name| format!("{FOLDER}/{name}") == *path));
+        .filter(|path| !names.iter().any(|name| format!("{DIRECTORY}/{name}") == *path));
     for name in names.iter().filter(|name| name.ends_with(".seg")) {
-        let path = format!("{FOLDER}/{name}");
+        let path = format!("{DIRECTORY}/{name}");
         let free = free_paths.next().expect("numbers don't end");
         disk.rename(&path, &free).map_err(LogError::io("renaming", path))?;
     }
-    disk.sync_dir(FOLDER)
-        .map_err(LogError::io("syncing the directory", FOLDER))?;
+    disk.sync_dir(DIRECTORY)
+        .map_err(LogError::io("syncing the directory", DIRECTORY))?;
     // A crash before the next step leaves an empty log with the old id, or some segments without their predecessors.
     // This function is then run again.
     describe(disk, geometry, new_id).map_err(LogError::io("writing", DESCRIPTION))
@@ -122,7 +122,7 @@ fn remove_others<D: Disk>(disk: &D, names: &[String], geometry: Geometry) -> Res
     let ours: Vec<String> = (0..geometry.segments).map(free_path).collect();
     for path in names
         .iter()
-        .map(|name| format!("{FOLDER}/{name}"))
+        .map(|name| format!("{DIRECTORY}/{name}"))
         .filter(|path| !ours.contains(path))
     {
         disk.remove(&path).map_err(LogError::io("removing", path))?;
@@ -142,7 +142,7 @@ pub(super) fn describe<D: Disk>(disk: &D, geometry: Geometry, log_id: Hash) -> i
     )?;
     file.write_synced(&format::encode_description(log_id, geometry), 0)?;
     disk.rename(NEW_DESCRIPTION, DESCRIPTION)?;
-    disk.sync_dir(FOLDER)
+    disk.sync_dir(DIRECTORY)
 }
 
 /// Reads the log's id and geometry from `log/format`.

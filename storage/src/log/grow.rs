@@ -2,7 +2,7 @@
 
 use super::create::{describe, zero_segment, zeros};
 use super::format::{Geometry, Hash};
-use super::segments::{DESCRIPTION, FOLDER, free_path};
+use super::segments::{DESCRIPTION, DIRECTORY, free_path};
 use crate::disk::Disk;
 use crate::error::LogError;
 
@@ -87,13 +87,13 @@ fn remove_new<D: Disk>(disk: &D) -> Result<(), LogError> {
 
 fn list<D: Disk>(disk: &D) -> Result<Vec<String>, LogError> {
     let mut names = disk
-        .list(FOLDER)
-        .map_err(LogError::io("listing the directory", FOLDER))?;
+        .list(DIRECTORY)
+        .map_err(LogError::io("listing the directory", DIRECTORY))?;
     names.sort();
-    Ok(names.into_iter().map(|name| format!("{FOLDER}/{name}")).collect())
+    Ok(names.into_iter().map(|name| format!("{DIRECTORY}/{name}")).collect())
 }
 
 fn sync<D: Disk>(disk: &D) -> Result<(), LogError> {
-    disk.sync_dir(FOLDER)
-        .map_err(LogError::io("syncing the directory", FOLDER))
+    disk.sync_dir(DIRECTORY)
+        .map_err(LogError::io("syncing the directory", DIRECTORY))
 }

@@ -12,16 +12,16 @@ use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-pub(super) const FOLDER: &str = "log";
+pub(super) const DIRECTORY: &str = "log";
 pub(crate) const DESCRIPTION: &str = "log/format";
 pub(super) const NEW_DESCRIPTION: &str = "log/format.new";
 
 pub(super) fn segment_path(number: u64) -> String {
-    format!("{FOLDER}/{number:016x}.seg")
+    format!("{DIRECTORY}/{number:016x}.seg")
 }
 
 pub(super) fn free_path(position: u32) -> String {
-    format!("{FOLDER}/{position:04}.free")
+    format!("{DIRECTORY}/{position:04}.free")
 }
 
 /// A segment in use.
@@ -117,12 +117,12 @@ pub(super) struct Files<F> {
 impl<F: DiskFile> Files<F> {
     pub(super) fn open<D: Disk<File = F>>(disk: &D, geometry: Geometry) -> Result<Self, LogError> {
         let mut names = disk
-            .list(FOLDER)
-            .map_err(LogError::io("listing the directory", FOLDER))?;
+            .list(DIRECTORY)
+            .map_err(LogError::io("listing the directory", DIRECTORY))?;
         names.sort();
         let (mut used, mut free) = (VecDeque::new(), Vec::new());
         for name in names {
-            let path = format!("{FOLDER}/{name}");
+            let path = format!("{DIRECTORY}/{name}");
             let number = name
                 .strip_suffix(".seg")
                 .and_then(|hex| u64::from_str_radix(hex, 16).ok());
@@ -144,7 +144,7 @@ impl<F: DiskFile> Files<F> {
     fn check(&self, geometry: Geometry) -> Result<(), LogError> {
         let damaged = |what| {
             Err(LogError::Damaged {
-                path: FOLDER.to_owned(),
+                path: DIRECTORY.to_owned(),
                 offset: 0,
                 what,
             })

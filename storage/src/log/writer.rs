@@ -8,7 +8,7 @@ use super::format::{self, Geometry, HARD_STATE, HEADER, Hash, Header};
 use super::grow;
 use super::index::{BatchRef, Index};
 use super::recover::{self, Cursor, Opened};
-use super::segments::{FOLDER, Free, Segment, Shared, segment_path};
+use super::segments::{DIRECTORY, Free, Segment, Shared, segment_path};
 use super::{Extent, HardState, LogEntry, LogReader, MAX_BATCH, Recovered, Synced};
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile};
@@ -470,7 +470,7 @@ impl<D: Disk> Log<D> {
         let renamed = self
             .disk
             .rename(&path, &new_path)
-            .and_then(|()| self.disk.sync_dir(FOLDER));
+            .and_then(|()| self.disk.sync_dir(DIRECTORY));
         if let Err(source) = renamed {
             self.failed = true;
             return Err(LogError::Io {

@@ -39,66 +39,66 @@ fn retried<T>(mut read: impl FnMut() -> Result<T, rocksdb::Error>) -> Result<T, 
 }
 
 impl Rocks {
-    /// Opens the database in `folder`, and creates it if it does not exist. Only the owner can access the directory.
-    pub fn create(folder: &Path) -> Result<Self, StoreError> {
-        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    /// Opens the database in `directory`, and creates it if it does not exist. Only the owner can access the directory.
+    pub fn create(directory: &Path) -> Result<Self, StoreError> {
+        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
         made.map_err(StoreError::disk("making", "meta"))?;
-        Self::close_to_others(folder)?;
+        Self::close_to_others(directory)?;
         let create = true;
-        Self::open_or(folder, create)
+        Self::open_or(directory, create)
     }
 
     /// Works like `create`, but replaces a corrupt database that cannot be opened with an empty one. That one still
     /// counts as corrupt, so only a resync may use it.
-    pub fn create_for_resync(folder: &Path) -> Result<Self, StoreError> {
-        match Self::create(folder) {
-            Err(_) if Self::corruption_in(folder).is_some() => {
-                Corruption::remove_database(folder)?;
-                Self::create(folder)
+    pub fn create_for_resync(directory: &Path) -> Result<Self, StoreError> {
+        match Self::create(directory) {
+            Err(_) if Self::corruption_in(directory).is_some() => {
+                Corruption::remove_database(directory)?;
+                Self::create(directory)
             }
             opened => opened,
         }
     }
 
     /// Returns `Meta::corruption` of a database that is not open.
-    pub fn corruption_in(folder: &Path) -> Option<String> {
-        Corruption::load(folder).why().map(str::to_owned)
+    pub fn corruption_in(directory: &Path) -> Option<String> {
+        Corruption::load(directory).why().map(str::to_owned)
     }
 
     /// Restricts the directory to its owner, because the file names in the database are as sensitive as file contents.
-    pub fn close_to_others(folder: &Path) -> Result<(), StoreError> {
-        std::fs::set_permissions(folder, Permissions::from_mode(0o700))
+    pub fn close_to_others(directory: &Path) -> Result<(), StoreError> {
+        std::fs::set_permissions(directory, Permissions::from_mode(0o700))
             .map_err(StoreError::disk("restricting access to", "meta"))
     }
 
     /// Opens an existing database. It never creates one, because creating an empty database over a damaged one would
     /// delete the remaining files.
-    pub fn open(folder: &Path) -> Result<Self, StoreError> {
+    pub fn open(directory: &Path) -> Result<Self, StoreError> {
         let create = false;
-        Self::open_or(folder, create)
+        Self::open_or(directory, create)
     }
 
     /// Opens an existing database without changing any of its files. Every write fails.
-    pub fn open_read_only(folder: &Path) -> Result<Self, StoreError> {
-        let corruption = Arc::new(Corruption::load_read_only(folder));
-        Self::read_only(folder, folder.join(COPY)).map(|rocks| Self { corruption, ..rocks })
+    pub fn open_read_only(directory: &Path) -> Result<Self, StoreError> {
+        let corruption = Arc::new(Corruption::load_read_only(directory));
+        Self::read_only(directory, directory.join(COPY)).map(|rocks| Self { corruption, ..rocks })
     }
 
-    fn read_only(folder: &Path, copy: PathBuf) -> Result<Self, StoreError> {
+    fn read_only(directory: &Path, copy: PathBuf) -> Result<Self, StoreError> {
         let error_if_log_file_exists = false;
-        let opened = rocksdb::DB::open_for_read_only(&Self::options(), folder, error_if_log_file_exists);
-        Self::new(opened, folder, copy)
+        let opened = rocksdb::DB::open_for_read_only(&Self::options(), directory, error_if_log_file_exists);
+        Self::new(opened, directory, copy)
     }
 
-    fn open_or(folder: &Path, create: bool) -> Result<Self, StoreError> {
+    fn open_or(directory: &Path, create: bool) -> Result<Self, StoreError> {
         let mut options = Self::options();
         options.create_if_missing(create);
-        let corruption = Arc::new(Corruption::load(folder));
-        let opened = rocksdb::DB::open(&options, folder).inspect_err(|error| match create {
+        let corruption = Arc::new(Corruption::load(directory));
+        let opened = rocksdb::DB::open(&options, directory).inspect_err(|error| match create {
             true => corruption.note(error),
             false => corruption.note_unopened(error),
         });
-        Self::new(opened, folder, folder.join(COPY)).map(|rocks| Self { corruption, ..rocks })
+        Self::new(opened, directory, directory.join(COPY)).map(|rocks| Self { corruption, ..rocks })
     }
 
     /// Returns a function that turns an error of RocksDB into the store's, and records corruption.
@@ -139,9 +139,9 @@ impl Rocks {
         options
     }
 
-    fn new(opened: Result<rocksdb::DB, rocksdb::Error>, folder: &Path, copy: PathBuf) -> Result<Self, StoreError> {
+    fn new(opened: Result<rocksdb::DB, rocksdb::Error>, directory: &Path, copy: PathBuf) -> Result<Self, StoreError> {
         let db = opened.map_err(|source| StoreError::Unopened {
-            path: folder.display().to_string(),
+            path: directory.display().to_string(),
             source: Box::new(source),
         })?;
         let mut unlogged = rocksdb::WriteOptions::default();
@@ -226,12 +226,12 @@ impl Meta for Rocks {
     }
 
     fn reset(self) -> Result<Self, StoreError> {
-        let folder = self.db.path().to_owned();
+        let directory = self.db.path().to_owned();
         drop(self);
         // The record goes last, so that a crash never leaves a part of the old database without it.
-        Corruption::remove_database(&folder)?;
-        Corruption::remove_record(&folder)?;
-        Self::create(&folder)
+        Corruption::remove_database(&directory)?;
+        Corruption::remove_record(&directory)?;
+        Self::create(&directory)
     }
 
     fn frozen(&self) -> Option<Self> {
@@ -263,8 +263,8 @@ impl Meta for Rocks {
 
     fn remove_copy(&self) -> Result<(), StoreError> {
         // RocksDB builds a checkpoint under the second name, which a crash leaves behind.
-        for folder in [self.copy.clone(), self.copy.with_extension("tmp")] {
-            match std::fs::remove_dir_all(folder) {
+        for directory in [self.copy.clone(), self.copy.with_extension("tmp")] {
+            match std::fs::remove_dir_all(directory) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 removed => removed.map_err(StoreError::disk("removing", "meta/kept"))?,
             }

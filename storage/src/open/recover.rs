@@ -300,7 +300,7 @@ pub fn allow_alone<D: Disk, M: Meta>(disk: &D, meta: M, last: LogIndex, id: u64)
         key: key::own(key::SURVIVOR),
         value: Some(Bytes::copy_from_slice(&id.to_le_bytes())),
     };
-    Applier::new(store, Redo::default())?.mend_keys(&[survivor], &Since::default())?;
+    Applier::new(store, Redo::default())?.repair_keys(&[survivor], &Since::default())?;
     Ok(())
 }
 
@@ -343,7 +343,7 @@ fn begin_history<D: Disk, M: Meta>(applier: &mut Applier<D, M>, epoch: u64) -> R
         value: None,
     });
     keys.push(epoch);
-    applier.mend_keys(&keys, &Since::default())?;
+    applier.repair_keys(&keys, &Since::default())?;
     Ok(())
 }
 

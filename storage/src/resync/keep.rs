@@ -53,8 +53,8 @@ pub(super) fn plan<D: Disk>(
         reserve,
     };
     Identity::set_has_kept_state(disk, true)?;
-    disk.create_dir(blocks::FOLDER)
-        .map_err(StoreError::disk("creating", blocks::FOLDER))?;
+    disk.create_dir(blocks::DIRECTORY)
+        .map_err(StoreError::disk("creating", blocks::DIRECTORY))?;
     record.write(disk)
 }
 

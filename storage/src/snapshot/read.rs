@@ -64,7 +64,7 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
         found.into_iter().take(limit).map(decode).collect()
     }
 
-    /// Returns fewer than `len` bytes only at the end of the file. Fails with `StoreError::Rot` if no source has an
+    /// Returns fewer than `len` bytes only at the end of the file. Fails with `StoreError::Corrupt` if no source has an
     /// intact copy of a block.
     pub fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, ReadError> {
         let inode = self.inode(ino)?;
@@ -114,7 +114,7 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
         match (missing.first(), failure) {
             (None, _) => Ok(blocks),
             (Some(_), Some(error)) if !error.is_unreadable() => Err(error),
-            (Some(at), _) => Err(StoreError::Rot {
+            (Some(at), _) => Err(StoreError::Corrupt {
                 ino,
                 offset: start + (at * SIZE) as u64,
             }),

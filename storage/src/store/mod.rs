@@ -66,7 +66,7 @@ pub struct Store<D: Disk, M: Meta> {
     checkpointing: Mutex<()>,
     applied: AtomicU64,
     checkpointed: AtomicU64,
-    /// The corrupt blocks, as inode and block number, that were found since the last call of `take_rotten`.
+    /// The corrupt blocks, as inode and block number, that were found since the last call of `take_corrupt`.
     corrupt_blocks: Mutex<BTreeSet<(Ino, u64)>>,
     pub unverified: Unverified,
     /// Records the term of each applied entry. The applier loads and extends it.
@@ -174,7 +174,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         self.checkpointed.store(index.0, Ordering::Release);
     }
     /// Returns the corrupt blocks that were found since the last call, for example by a read, the applier or a resync.
-    pub fn take_rotten(&self) -> Vec<(Ino, u64)> {
+    pub fn take_corrupt(&self) -> Vec<(Ino, u64)> {
         let mut corrupt_blocks = self.corrupt_blocks.lock();
         std::mem::take(&mut *corrupt_blocks).into_iter().collect()
     }
@@ -434,7 +434,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         }))
     }
 
-    /// Rereads one block until it is intact, or fails with `InFlux` or `Rot`. `rereads` counts the attempts of the
+    /// Rereads one block until it is intact, or fails with `InFlux` or `Corrupt`. `rereads` counts the attempts of the
     /// whole request.
     fn wait_until_intact(
         &self,
@@ -471,7 +471,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
             return Err(StoreError::InFlux { ino, offset }.into());
         }
         self.record_corrupt(ino, number);
-        Err(StoreError::Rot { ino, offset }.into())
+        Err(StoreError::Corrupt { ino, offset }.into())
     }
 
     /// Fills the buffer, and returns the number of the first unreadable block, if any. `from_disk` bypasses the page

@@ -27,8 +27,8 @@ pub(crate) fn run(targets: &[Named<'_>], seeds: &[(&str, Vec<u8>)]) {
     }
     for (target, take) in targets {
         take(&[]);
-        let folder = corpus().join(target);
-        let files = std::fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+        let directory = corpus().join(target);
+        let files = std::fs::read_dir(&directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
         let mut tried = 0;
         for file in files {
             let file = file.expect("a file of the corpus").path();
@@ -38,15 +38,15 @@ pub(crate) fn run(targets: &[Named<'_>], seeds: &[(&str, Vec<u8>)]) {
             take(&bytes);
             tried += 1;
         }
-        assert!(tried > 0, "{} is empty", folder.display());
+        assert!(tried > 0, "{} is empty", directory.display());
     }
 }
 
 /// Writes the valid encodings into the corpus. Use this after a format has changed.
 pub(crate) fn write(seeds: &[(&str, Vec<u8>)]) {
     for (number, (target, bytes)) in seeds.iter().enumerate() {
-        let folder = corpus().join(target);
-        std::fs::create_dir_all(&folder).expect("the corpus can be written");
-        std::fs::write(folder.join(format!("real-{number:02}")), bytes).expect("the corpus can be written");
+        let directory = corpus().join(target);
+        std::fs::create_dir_all(&directory).expect("the corpus can be written");
+        std::fs::write(directory.join(format!("real-{number:02}")), bytes).expect("the corpus can be written");
     }
 }

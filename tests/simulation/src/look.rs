@@ -2,7 +2,7 @@
 
 use super::Store;
 use super::model::Files;
-use super::promises::Rot;
+use super::promises::Corrupt;
 use bytes::Bytes;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::{Meta as _, key};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// Compares a file's size and contents with the model. A read error is tolerated if the file is known to be corrupt or
 /// the disk `is_failing`. A file that `rot` marks as doubtful is not compared, because it may have wrong data with
 /// valid checksums.
-pub fn file(store: &Store, ino: Ino, model: &[u8], rot: &Rot, is_failing: bool) -> Result<(), String> {
+pub fn file(store: &Store, ino: Ino, model: &[u8], rot: &Corrupt, is_failing: bool) -> Result<(), String> {
     if rot.is_doubtful(ino) {
         return Ok(());
     }
@@ -28,7 +28,7 @@ pub fn file(store: &Store, ino: Ino, model: &[u8], rot: &Rot, is_failing: bool) 
     }
     let bytes = match store.read(ino, 0, model.len()) {
         Ok(bytes) => bytes,
-        Err(ReadError::Store(StoreError::Rot { .. } | StoreError::InFlux { .. } | StoreError::Disk { .. }))
+        Err(ReadError::Store(StoreError::Corrupt { .. } | StoreError::InFlux { .. } | StoreError::Disk { .. }))
             if is_failing || rot.contains(ino) =>
         {
             return Ok(());
@@ -50,7 +50,7 @@ pub fn file(store: &Store, ino: Ino, model: &[u8], rot: &Rot, is_failing: bool) 
 }
 
 /// Compares all names, file contents and attributes with the model.
-pub fn tree(store: &Store, model: &Files, rot: &Rot, is_failing: bool) -> Result<(), String> {
+pub fn tree(store: &Store, model: &Files, rot: &Corrupt, is_failing: bool) -> Result<(), String> {
     let mut names = BTreeMap::new();
     for dir in model.directories.keys() {
         let listed = match store.readdir(*dir, 0, 10_000) {

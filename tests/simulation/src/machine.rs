@@ -5,7 +5,7 @@ use super::agent::{Agent, Kernel};
 use super::clock::Clock;
 use super::disk::FaultyDisk;
 use super::model::Files;
-use super::promises::{Rot, Shadow, StateBefore};
+use super::promises::{Corrupt, Shadow, StateBefore};
 use super::random::Random;
 use super::replica::Replica;
 use super::resync::Receiving;
@@ -107,7 +107,7 @@ pub struct Machine {
     pub away_until_us: u64,
     /// The disk returns I/O errors, or has done so since it was last repaired. Reads may therefore fail.
     pub has_faulty_reads: bool,
-    pub rot: Rot,
+    pub rot: Corrupt,
     /// The store has not been discarded. This is false from the loss of the disk or the start of a resync until the
     /// resync is complete.
     pub whole: bool,
@@ -183,7 +183,7 @@ impl Machine {
             disk_held_us: 0,
             away_until_us: 0,
             has_faulty_reads: false,
-            rot: Rot::default(),
+            rot: Corrupt::default(),
             whole: true,
             stored: BTreeMap::new(),
             shadow: Shadow::default(),
@@ -331,7 +331,7 @@ impl Machine {
         self.disk = FaultyDisk::default();
         self.meta = SimMeta::new();
         self.store_ids = StoreIdFile::default();
-        self.rot = Rot::default();
+        self.rot = Corrupt::default();
         self.is_tampered = false;
         self.applied_before = 0;
         self.stored.clear();

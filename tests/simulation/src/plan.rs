@@ -31,7 +31,7 @@ pub enum Kind {
     DataRefuses,
     Unreadable,
     Full,
-    Rot,
+    Corrupt,
     NewDisk,
     Away,
     HandOver,
@@ -129,7 +129,7 @@ impl Kind {
         Self::DataRefuses,
         Self::Unreadable,
         Self::Full,
-        Self::Rot,
+        Self::Corrupt,
         Self::NewDisk,
         Self::Away,
         Self::HandOver,
@@ -144,9 +144,12 @@ impl Kind {
     fn weight(self) -> u64 {
         match self {
             Self::Kill | Self::PowerLoss | Self::KillActive | Self::PowerLossOfActive => 6,
-            Self::PowerLossOfAll | Self::Isolate | Self::IsolateActive | Self::HandOver | Self::NewDisk | Self::Rot => {
-                4
-            }
+            Self::PowerLossOfAll
+            | Self::Isolate
+            | Self::IsolateActive
+            | Self::HandOver
+            | Self::NewDisk
+            | Self::Corrupt => 4,
             Self::Heal | Self::CutOneWay | Self::CutPair | Self::Weather | Self::FreezeDaemon | Self::FreezeAgent => 3,
             _ => 2,
         }

@@ -11,7 +11,7 @@ use holdfast_replicator::node::{CheckError, Command, Recipient, ReplyTo};
 use holdfast_storage::data::sums::Sum;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::check::Part;
-use holdfast_storage::integrity::repair::{self, Mended, State};
+use holdfast_storage::integrity::repair::{self, RepairOutcome, State};
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::meta::digest;
 use holdfast_storage::types::LogIndex;
@@ -202,7 +202,7 @@ impl Environment for Port {
         states.await.ok_or(IntegrityError::Halted)
     }
 
-    async fn write(&self, write: Write) -> Option<Vec<Mended>> {
+    async fn write(&self, write: Write) -> Option<Vec<RepairOutcome>> {
         let corrupt: Vec<_> = match &write {
             Write::Corrupt(_, blocks) => blocks.iter().map(|block| block.ino).collect(),
             Write::Divergent(..) | Write::Keys(..) => Vec::new(),
@@ -212,7 +212,7 @@ impl Environment for Port {
         self.in_world(move |world| {
             for (ino, outcome) in corrupt.into_iter().zip(noted) {
                 world.tell(&format!("n{id}: repair of a block of inode {ino}: {outcome:?}"));
-                if outcome == Mended::Done {
+                if outcome == RepairOutcome::Done {
                     world.figures.mended += 1;
                     world.machines[id as usize - 1].rot.mended_one(ino);
                 }

@@ -27,7 +27,7 @@ impl World {
         // The machine and this function hold two references. A third one means that the previous round is still
         // running.
         if std::rc::Rc::strong_count(&damage) == 2 {
-            let blocks = damage.borrow_mut().begin_round(store.take_rotten());
+            let blocks = damage.borrow_mut().begin_round(store.take_corrupt());
             self.spawn(id, REPAIR_US, |port| async move {
                 let repaired = integrity::repair(&port, &blocks).await;
                 damage.borrow_mut().note(&blocks, &repaired, port.now_ms());

@@ -4,7 +4,7 @@ use super::clock::SECOND;
 use super::disk::FaultyDisk;
 use super::machine::Daemon;
 use super::procedure::{REPAIR_US, Slot};
-use super::promises::{ONE_HISTORY, Rot};
+use super::promises::{Corrupt, ONE_HISTORY};
 use super::replica::Replica;
 use super::world::{What, Whom, World};
 use holdfast_proto::copy::{BeginRequest, Begun};
@@ -365,7 +365,7 @@ impl World {
         let store_ids = machine.store_ids.load();
         let finished = resync::finish(receiving.target, store_ids, &receiving.identity, store, joint);
         if finished.is_ok() && is_intact {
-            machine.rot = Rot::default();
+            machine.rot = Corrupt::default();
         }
         // The source's corruption is inherited even if `finish` failed, because the store may be complete except for
         // the removal of the resync marker.

@@ -50,7 +50,7 @@ impl World {
         if !matches!(
             fault.kind,
             Kind::NewDisk
-                | Kind::Rot
+                | Kind::Corrupt
                 | Kind::RotUnderWrites
                 | Kind::Misdirect
                 | Kind::LogWriteLost
@@ -151,7 +151,7 @@ impl World {
                 self.schedule(pause, Whom::World, What::DiskIsMended(any, true));
             }
             Kind::Full => self.fill(any, pause, &mut dice),
-            Kind::Rot => drop(self.rot(any, &mut dice)),
+            Kind::Corrupt => drop(self.rot(any, &mut dice)),
             Kind::Misdirect => self.misdirect(any, &mut dice),
             Kind::LogWriteLost | Kind::LogRots => {
                 let id = if dice.chance(300) { self.active_or(any) } else { any };
@@ -456,7 +456,7 @@ impl World {
         if let Some(receiver) = self.machines[id as usize - 1].receiver_mut() {
             receiver.damaged.insert(ino);
         }
-        self.struck(Kind::Rot);
+        self.struck(Kind::Corrupt);
         self.tell(&format!("n{id}: byte {offset} of inode {ino} rots"));
         let block = (ino, offset / BLOCK);
         if dice.chance(600) {

@@ -412,8 +412,8 @@ fn same(lab: &Lab) -> Result<()> {
 
 fn files(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
-    for folder in fs::read_dir(dir)? {
-        for file in fs::read_dir(folder?.path())? {
+    for directory in fs::read_dir(dir)? {
+        for file in fs::read_dir(directory?.path())? {
             files.push(file?.path());
         }
     }

@@ -100,11 +100,11 @@ impl Gluster {
 /// Starts `glusterd` in its own mount namespace, with private directories for its state, logs and sockets.
 fn start(node: &Node, dir: &Path) -> Result<Child> {
     let own = dir.join(node.name());
-    for folder in ["brick", "lib", "log"] {
-        fs::create_dir_all(own.join(folder))?;
+    for directory in ["brick", "lib", "log"] {
+        fs::create_dir_all(own.join(directory))?;
     }
-    for folder in ["/var/lib/glusterd", "/var/log/glusterfs"] {
-        fs::create_dir_all(folder)?;
+    for directory in ["/var/lib/glusterd", "/var/log/glusterfs"] {
+        fs::create_dir_all(directory)?;
     }
     const SCRIPT: &str = "mount --bind \"$0/lib\" /var/lib/glusterd && mount --bind \"$0/log\" /var/log/glusterfs \
         && mount -t tmpfs tmpfs /run && mkdir -p /run/gluster /run/lock && exec glusterd --no-daemon";

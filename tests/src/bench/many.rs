@@ -23,7 +23,7 @@ use crate::lab::{CheckVerdict, Lab, LabOptions, cluster_status};
 use crate::process::run_ok;
 
 const MAKERS: u64 = 4;
-const IN_A_FOLDER: u64 = 1000;
+const IN_A_DIRECTORY: u64 = 1000;
 const LOOKED_AT: u64 = 10_000;
 const PROGRESS_EVERY: u64 = 500_000;
 const WALK_LIMIT: Duration = Duration::from_secs(3600);
@@ -48,13 +48,14 @@ struct Tree {
 }
 
 impl Tree {
-    fn folder(&self, file: u64) -> PathBuf {
-        let folder = file / IN_A_FOLDER;
-        self.root.join(format!("{:03}/{:03}", folder / 1000, folder % 1000))
+    fn directory(&self, file: u64) -> PathBuf {
+        let directory = file / IN_A_DIRECTORY;
+        self.root
+            .join(format!("{:03}/{:03}", directory / 1000, directory % 1000))
     }
 
     fn path(&self, file: u64) -> PathBuf {
-        self.folder(file).join(format!("call-{file:09}.wav"))
+        self.directory(file).join(format!("call-{file:09}.wav"))
     }
 
     /// Creates the files in several threads, each of which fills whole directories. Returns the files created per
@@ -63,12 +64,12 @@ impl Tree {
         let (began, next, made) = (now(), AtomicU64::new(0), AtomicU64::new(0));
         let maker = || -> Result<()> {
             loop {
-                let first = next.fetch_add(IN_A_FOLDER, Ordering::Relaxed);
+                let first = next.fetch_add(IN_A_DIRECTORY, Ordering::Relaxed);
                 if first >= self.files {
                     return Ok(());
                 }
-                fs::create_dir_all(self.folder(first))?;
-                for file in first..self.files.min(first + IN_A_FOLDER) {
+                fs::create_dir_all(self.directory(first))?;
+                for file in first..self.files.min(first + IN_A_DIRECTORY) {
                     let path = self.path(file);
                     File::create_new(&path).with_context(|| format!("creating {}", path.display()))?;
                     made.fetch_add(1, Ordering::Relaxed);

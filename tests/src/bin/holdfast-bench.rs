@@ -14,7 +14,7 @@ use holdfast_tests::bench::report::Report;
 use holdfast_tests::bench::run::{Load, Place, Settings, run};
 use holdfast_tests::bench::{chart, floor};
 use holdfast_tests::clock::pause;
-use holdfast_tests::lab::{mounts, options::find_binaries, take_down::take_down, temporary_folder};
+use holdfast_tests::lab::{mounts, options::find_binaries, take_down::take_down, temporary_directory};
 use holdfast_tests::signals::{self, clean_up_at_signals};
 
 /// Runs the same workloads on the local disk, on GlusterFS (if installed) and on Holdfast. Compare numbers only within
@@ -82,7 +82,7 @@ fn main() -> ExitCode {
         Some(Part::Floor(part)) => part.run(),
         Some(Part::Many(many)) => measure(cli.json.as_deref(), |dir| many.run(dir)),
         Some(Part::CatchUp(part)) => measure(cli.json.as_deref(), |dir| part.run(dir)),
-        Some(Part::Builds(part)) => in_own_folder(|dir| part.run(dir)),
+        Some(Part::Builds(part)) => in_own_directory(|dir| part.run(dir)),
         Some(Part::HoldOpen(part)) => part.run(),
         None => compare(&cli),
     };
@@ -129,7 +129,7 @@ fn compare(cli: &Cli) -> Result<()> {
 }
 
 fn measure(json: Option<&Path>, run: impl FnOnce(&Path) -> Result<Report>) -> Result<()> {
-    in_own_folder(|dir| {
+    in_own_directory(|dir| {
         let report = run(dir)?;
         if let Some(file) = json {
             std::fs::write(file, format!("{:#}\n", report.json()))
@@ -140,8 +140,8 @@ fn measure(json: Option<&Path>, run: impl FnOnce(&Path) -> Result<Report>) -> Re
 }
 
 /// Calls `run` with a temporary directory, removes that directory, and prints the table that `run` returns.
-fn in_own_folder(run: impl FnOnce(&Path) -> Result<String>) -> Result<()> {
-    let dir = temporary_folder()?;
+fn in_own_directory(run: impl FnOnce(&Path) -> Result<String>) -> Result<()> {
+    let dir = temporary_directory()?;
     let made = dir.clone();
     clean_up_at_signals(move || {
         eprintln!("interrupted; removing the lab");

@@ -12,7 +12,7 @@ use holdfast_tests::bench::grown;
 use holdfast_tests::clock::pause;
 use holdfast_tests::demo::failover_report::{Report, Row};
 use holdfast_tests::demo::{calls, evening, run, sampler, service::Service, soak, stalls};
-use holdfast_tests::lab::{take_down::take_down, temporary_folder};
+use holdfast_tests::lab::{take_down::take_down, temporary_directory};
 use holdfast_tests::signals;
 
 /// Runs Kamailio and rtpengine on a cluster on this machine, and takes recorded calls through a switch outage, an agent
@@ -163,7 +163,7 @@ fn main() -> ExitCode {
 
 fn within_a_lab(course: impl FnOnce(&Path) -> Result<bool>) -> Result<bool> {
     run::preflight()?;
-    let dir = temporary_folder()?;
+    let dir = temporary_directory()?;
     let lab = dir.clone();
     signals::clean_up_at_signals(move || {
         INTERRUPTED.store(true, Ordering::Relaxed);
@@ -173,16 +173,16 @@ fn within_a_lab(course: impl FnOnce(&Path) -> Result<bool>) -> Result<bool> {
         {
             eprintln!("holdfast-demo: taking down {}: {error:#}", lab.display());
         }
-        remove_folder(&lab);
+        remove_directory(&lab);
     })?;
     let outcome = course(&dir);
     if !signals::are_cleaning_up() {
-        remove_folder(&dir);
+        remove_directory(&dir);
     }
     outcome
 }
 
 /// Removes the lab's directory. It stays if it is not empty, for example because a user has put files there.
-fn remove_folder(dir: &Path) {
+fn remove_directory(dir: &Path) {
     drop(std::fs::remove_dir(dir));
 }

@@ -9,7 +9,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 use holdfast_tests::clock::pause;
 use holdfast_tests::demo::{run, sampler, service::Service};
-use holdfast_tests::lab::{take_down::take_down, temporary_folder};
+use holdfast_tests::lab::{take_down::take_down, temporary_directory};
 use holdfast_tests::power::{course::Course, load::Load, look};
 use holdfast_tests::signals::{Interrupt, clean_up_at_signals};
 
@@ -90,7 +90,7 @@ fn cut_power(cuts: u32, seed: Option<u64>, binaries: Option<PathBuf>) -> Result<
         program: std::env::current_exe()?,
         binaries,
     };
-    let dir = temporary_folder()?;
+    let dir = temporary_directory()?;
     let lab = dir.clone();
     clean_up_at_signals(move || {
         eprintln!("interrupted; taking the lab down");

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use holdfast_tests::clock::pause;
 use holdfast_tests::lab::take_down::take_down;
-use holdfast_tests::lab::{Lab, LabOptions, temporary_folder};
+use holdfast_tests::lab::{Lab, LabOptions, temporary_directory};
 use holdfast_tests::signals;
 use holdfast_tests::torture::course::{CLASSES, Course, Figures};
 use holdfast_tests::torture::place::Place;
@@ -95,7 +95,7 @@ fn torture(cli: &Cli) -> Result<()> {
         cli.workers, cli.minutes, course.class
     );
     let figures = match &cli.on {
-        Some(folder) => course.on_folder(folder),
+        Some(directory) => course.on_directory(directory),
         None => in_a_lab(&course),
     }?;
     let Figures {
@@ -111,7 +111,7 @@ fn torture(cli: &Cli) -> Result<()> {
 }
 
 fn in_a_lab(course: &Course) -> Result<Figures> {
-    let dir = temporary_folder()?;
+    let dir = temporary_directory()?;
     let lab_dir = dir.clone();
     signals::clean_up_at_signals(move || {
         eprintln!("interrupted; taking the lab down");

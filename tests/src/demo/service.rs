@@ -22,13 +22,13 @@ pub enum Service {
     /// Records CALLS simultaneous synthetic calls into FOLDER.
     Recorder {
         calls: u32,
-        folder: PathBuf,
+        directory: PathBuf,
         acks: PathBuf,
         pid_file: PathBuf,
     },
     /// Writes a log file in FOLDER.
     Logger {
-        folder: PathBuf,
+        directory: PathBuf,
         acks: PathBuf,
         pid_file: PathBuf,
     },
@@ -55,16 +55,20 @@ impl Service {
             }
             Self::Recorder {
                 calls,
-                folder,
+                directory,
                 acks,
                 pid_file,
             } => {
                 note(&pid_file)?;
-                recorder(&folder, &acks, calls)?;
+                recorder(&directory, &acks, calls)?;
             }
-            Self::Logger { folder, acks, pid_file } => {
+            Self::Logger {
+                directory,
+                acks,
+                pid_file,
+            } => {
                 note(&pid_file)?;
-                logger(&folder, &acks)?;
+                logger(&directory, &acks)?;
             }
             Self::Relay { address } => super::relay::serve(address)?,
             Self::Stop { pid_file, fast } => {

@@ -26,7 +26,7 @@ const LOG_EVERY: Duration = Duration::from_millis(20);
 
 /// Writes a sequence of files, one at a time, by appending a chunk at regular intervals.
 struct Appender {
-    folder: PathBuf,
+    directory: PathBuf,
     name: String,
     chunk: usize,
     every: Duration,
@@ -37,7 +37,7 @@ struct Appender {
 }
 
 /// Records `calls` simultaneous calls. Returns at the first error, which ends all calls.
-pub fn recorder(folder: &Path, acks: &Path, calls: u32) -> Result<()> {
+pub fn recorder(directory: &Path, acks: &Path, calls: u32) -> Result<()> {
     // Each call needs a descriptor, and the usual soft limit is about a thousand. If the limit cannot be raised, the
     // failed open is reported later.
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
@@ -47,7 +47,7 @@ pub fn recorder(folder: &Path, acks: &Path, calls: u32) -> Result<()> {
     };
     let _ = setrlimit(Resource::Nofile, all);
     let line = |line: u32| Appender {
-        folder: folder.to_owned(),
+        directory: directory.to_owned(),
         name: format!("line-{line:04}"),
         chunk: RECORDING_CHUNK,
         every: RECORDING_EVERY,
@@ -55,24 +55,24 @@ pub fn recorder(folder: &Path, acks: &Path, calls: u32) -> Result<()> {
         // The first calls have different lengths, so that calls end at evenly spread times.
         chunks: Some((1 + CALL_CHUNKS * u64::from(line) / u64::from(calls), CALL_CHUNKS)),
     };
-    run_all(folder, acks, (0..calls).map(line).collect())
+    run_all(directory, acks, (0..calls).map(line).collect())
 }
 
 /// Imitates the PBX's log file with small, frequent appends.
-pub fn logger(folder: &Path, acks: &Path) -> Result<()> {
+pub fn logger(directory: &Path, acks: &Path) -> Result<()> {
     let appender = Appender {
-        folder: folder.to_owned(),
+        directory: directory.to_owned(),
         name: "pbx.log".to_owned(),
         chunk: LOG_CHUNK,
         every: LOG_EVERY,
         delay: Duration::ZERO,
         chunks: None,
     };
-    run_all(folder, acks, vec![appender])
+    run_all(directory, acks, vec![appender])
 }
 
-fn run_all(folder: &Path, acks: &Path, appenders: Vec<Appender>) -> Result<()> {
-    fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
+fn run_all(directory: &Path, acks: &Path, appenders: Vec<Appender>) -> Result<()> {
+    fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
     let notes = OpenOptions::new().create(true).append(true).open(acks);
     let notes = Arc::new(notes.with_context(|| format!("opening {}", acks.display()))?);
     let (ended, wait) = std::sync::mpsc::channel();
@@ -104,7 +104,7 @@ impl Appender {
 
     /// Appends to the file until it has `full` bytes.
     fn fill(&self, name: &str, full: u64, notes: &File) -> Result<()> {
-        let (path, pattern) = (self.folder.join(name), Pattern::of(name));
+        let (path, pattern) = (self.directory.join(name), Pattern::of(name));
         let file = OpenOptions::new().create_new(true).append(true).open(&path);
         let file = file.with_context(|| format!("creating {}", path.display()))?;
         let mut end = 0;

@@ -68,7 +68,7 @@ pub fn files(lab: &Lab, active: &str) -> [Finding; 2] {
     [
         Finding::of(
             "recordings",
-            folder(lab, &mount.join("pbx/recordings"), "recorder", "of recordings"),
+            scratch(lab, &mount.join("pbx/recordings"), "recorder", "of recordings"),
         ),
         log(lab, active),
     ]
@@ -77,7 +77,7 @@ pub fn files(lab: &Lab, active: &str) -> [Finding; 2] {
 /// Checks every acknowledged byte that the demo's `logger` unit wrote, as read on the active node.
 pub fn log(lab: &Lab, active: &str) -> Finding {
     let directory = lab.node(active).mnt().join("log");
-    Finding::of("log", folder(lab, &directory, "logger", "of the log"))
+    Finding::of("log", scratch(lab, &directory, "logger", "of the log"))
 }
 
 /// Returns the acknowledged writes that this unit recorded on all nodes.
@@ -89,13 +89,13 @@ pub fn noted(lab: &Lab, unit: &str) -> Result<Noted> {
     Ok(noted)
 }
 
-fn folder(lab: &Lab, folder: &Path, unit: &str, what: &str) -> Result<String> {
+fn scratch(lab: &Lab, scratch: &Path, unit: &str, what: &str) -> Result<String> {
     let ends = noted(lab, unit)?.ends;
     if ends.is_empty() {
         bail!("nothing was ever acknowledged");
     }
     for (name, end) in &ends {
-        verify_file(&folder.join(name), name, *end)?;
+        verify_file(&scratch.join(name), name, *end)?;
     }
     let bytes: u64 = ends.values().sum();
     Ok(format!(

@@ -29,26 +29,26 @@ impl Cgroups {
             above
                 .into_iter()
                 .flat_map(below)
-                .filter(|folder| folder.is_dir())
+                .filter(|directory| directory.is_dir())
                 .collect(),
         )
     }
 
     /// Removes the cgroups that are empty. The kernel refuses to remove the others.
     pub fn remove(&self) {
-        for folder in &self.0 {
-            remove_tree(folder);
+        for directory in &self.0 {
+            remove_tree(directory);
         }
     }
 }
 
-fn remove_tree(folder: &Path) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+fn remove_tree(directory: &Path) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove_tree(&entry.path());
         }
     }
-    drop(fs::remove_dir(folder));
+    drop(fs::remove_dir(directory));
 }
 
 /// Returns the name that vip-agent derives for its cgroup from the path of the node's socket.

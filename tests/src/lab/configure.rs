@@ -80,20 +80,20 @@ pub fn init_with(lab: &Path, id: &LabId, binaries: &Path, arguments: &[String]) 
 /// Creates the node's directories and writes the configuration file that its daemons read.
 pub fn write_node(lab: &Path, node: &str, options: &LabOptions, binaries: &Path) -> Result<()> {
     let files = NodeFiles::of(lab, node);
-    for folder in [files.dir.clone(), files.mount()] {
-        fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
+    for directory in [files.dir.clone(), files.mount()] {
+        fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
     }
-    let folder = conf(lab).join(node);
+    let directory = conf(lab).join(node);
     for (file, line) in &options.appended {
-        let file = folder.join(file);
+        let file = directory.join(file);
         let text = fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
         fs::write(&file, format!("{text}{line}\n")).with_context(|| format!("writing {}", file.display()))?;
     }
-    let source = folder.join("holdfast.toml");
+    let source = directory.join("holdfast.toml");
     let text = fs::read_to_string(&source).with_context(|| format!("reading {}", source.display()))?;
-    let text = text.replace(INSTALLED_CONF, &format!("{}/", folder.display()));
+    let text = text.replace(INSTALLED_CONF, &format!("{}/", directory.display()));
     let mut table: Table = text.parse().with_context(|| format!("parsing {}", source.display()))?;
-    point_into(&mut table, &folder, &files, options.log_mib)?;
+    point_into(&mut table, &directory, &files, options.log_mib)?;
     let vip = LabId::of(lab).vip();
     let settings = fill_in(&toml::to_string(&options.settings)?, node, &files, vip, binaries);
     let settings: Table = settings.parse().context("the lab's settings are not valid TOML")?;
@@ -103,8 +103,8 @@ pub fn write_node(lab: &Path, node: &str, options: &LabOptions, binaries: &Path)
         table.remove("vip");
     }
     // The daemon looks for the token next to its configuration. The oldest releases write none.
-    if folder.join(WEB_TOKEN).exists() {
-        fs::copy(folder.join(WEB_TOKEN), files.dir.join(WEB_TOKEN)).context("copying the web token")?;
+    if directory.join(WEB_TOKEN).exists() {
+        fs::copy(directory.join(WEB_TOKEN), files.dir.join(WEB_TOKEN)).context("copying the web token")?;
     }
     let target = files.config();
     fs::write(&target, toml::to_string(&table)?).with_context(|| format!("writing {}", target.display()))
@@ -132,7 +132,7 @@ pub(super) fn confirm_founding(nodes: &[super::Node]) -> Result<()> {
 
 /// Replaces the paths that `init` chose for a dedicated machine with paths in the lab's directory, and sets the log
 /// size.
-fn point_into(table: &mut Table, folder: &Path, files: &NodeFiles, log_mib: u64) -> Result<()> {
+fn point_into(table: &mut Table, directory: &Path, files: &NodeFiles, log_mib: u64) -> Result<()> {
     let text = |path: PathBuf| Value::String(path.to_string_lossy().into_owned());
     let mut ours = Table::new();
     ours.insert("socket".into(), text(files.socket()));
@@ -149,7 +149,7 @@ fn point_into(table: &mut Table, folder: &Path, files: &NodeFiles, log_mib: u64)
             let name = value
                 .as_str()
                 .and_then(|path| Path::new(path).file_name())
-                .map(|name| folder.join(name));
+                .map(|name| directory.join(name));
             if let Some(path) = name {
                 *value = text(path);
             }

@@ -123,8 +123,8 @@ impl Lab {
         preflight()?;
         let binaries = options::find_binaries(options.binaries.as_deref())?;
         let (dir, made_dir) = match &options.dir {
-            Some(dir) => own_folder(dir)?,
-            None => (temporary_folder()?, true),
+            Some(dir) => own_directory(dir)?,
+            None => (temporary_directory()?, true),
         };
         let mut state = State::new(&dir, binaries);
         refuse_what_stands(&state, &dir)?;
@@ -384,7 +384,7 @@ fn preflight() -> Result<()> {
 
 /// Creates the lab's directory if necessary. Returns its canonical path, and true if a lab (this one or an earlier one)
 /// created it.
-fn own_folder(dir: &Path) -> Result<(PathBuf, bool)> {
+fn own_directory(dir: &Path) -> Result<(PathBuf, bool)> {
     let fresh = !dir.exists();
     fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     let dir = dir
@@ -396,7 +396,7 @@ fn own_folder(dir: &Path) -> Result<(PathBuf, bool)> {
 }
 
 /// Creates a temporary directory on a real disk. Labs that dead test processes left behind are removed first.
-pub fn temporary_folder() -> Result<PathBuf> {
+pub fn temporary_directory() -> Result<PathBuf> {
     sweep_orphans();
     let dir = tempfile::Builder::new()
         .prefix(TEMPORARY_PREFIX)
@@ -441,7 +441,7 @@ fn refuse_what_stands(state: &State, dir: &Path) -> Result<()> {
         }
         Some(Phase::Kept) => {}
         None => {
-            for name in take_down::OWN_FOLDERS {
+            for name in take_down::OWN_DIRECTORIES {
                 ensure!(
                     !dir.join(name).exists(),
                     "{shown}/{name} exists and does not belong to a lab; choose another --dir"

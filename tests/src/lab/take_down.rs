@@ -19,7 +19,7 @@ use crate::clock::{Deadline, pause};
 use crate::process::collect;
 
 /// The directories that a lab creates inside its own directory.
-pub const OWN_FOLDERS: [&str; 4] = ["n1", "n2", "n3", "conf"];
+pub const OWN_DIRECTORIES: [&str; 4] = ["n1", "n2", "n3", "conf"];
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// Removes processes, mounts, namespaces and files, in that order, because each keeps the next in use. With `keep`, the
@@ -87,14 +87,15 @@ fn remove_files(dir: &Path, mut state: State, keep: bool) -> Result<()> {
     let half_made = entries
         .filter_map(|name| name.into_string().ok())
         .filter(|name| name.starts_with("conf.new-"));
-    for folder in OWN_FOLDERS
+    for directory in OWN_DIRECTORIES
         .map(str::to_owned)
         .into_iter()
         .chain(replaced)
         .chain(half_made)
     {
-        let folder = folder.as_str();
-        remove_folder(&dir.join(folder)).with_context(|| format!("removing {}", dir.join(folder).display()))?;
+        let directory = directory.as_str();
+        remove_directory(&dir.join(directory))
+            .with_context(|| format!("removing {}", dir.join(directory).display()))?;
     }
     // The state file is removed last, so that `down` can be repeated until then.
     for file in [LOCK, "lab.json.new", FILE] {
@@ -110,10 +111,10 @@ fn remove_files(dir: &Path, mut state: State, keep: bool) -> Result<()> {
 
 /// Removes a directory tree, and retries if files are created in it meanwhile. That can happen when a lab is taken down
 /// in the middle of a simulated power cut.
-fn remove_folder(folder: &Path) -> io::Result<()> {
+fn remove_directory(directory: &Path) -> io::Result<()> {
     let deadline = Deadline::after(LIMIT);
     loop {
-        match fs::remove_dir_all(folder) {
+        match fs::remove_dir_all(directory) {
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty && !deadline.passed() => {
                 pause(Duration::from_millis(5));
             }
@@ -136,9 +137,9 @@ mod tests {
     #[test]
     fn a_folder_goes_although_files_come_into_it_for_a_while() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = dir.path().join("n3");
-        fs::create_dir(&folder).unwrap();
-        let (into, until) = (folder.clone(), Deadline::after(Duration::from_millis(300)));
+        let directory = dir.path().join("n3");
+        fs::create_dir(&directory).unwrap();
+        let (into, until) = (directory.clone(), Deadline::after(Duration::from_millis(300)));
         let writer = std::thread::spawn(move || {
             let mut number = 0;
             while !until.passed() && fs::write(into.join(number.to_string()), "").is_ok() {
@@ -146,8 +147,8 @@ mod tests {
             }
         });
         pause(Duration::from_millis(50));
-        remove_folder(&folder).unwrap();
+        remove_directory(&directory).unwrap();
         writer.join().unwrap();
-        assert!(!folder.exists());
+        assert!(!directory.exists());
     }
 }

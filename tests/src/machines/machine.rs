@@ -28,10 +28,10 @@ pub struct Machine {
 impl Machine {
     /// Mounts the machine's root as an overlay on the image, and creates a directory for the store outside that root.
     pub(super) fn prepare(dir: &Path, name: &str, image: &Path) -> Result<Self> {
-        for folder in ["upper", "work", "root", "store"] {
-            fs::create_dir_all(dir.join(folder))?;
+        for directory in ["upper", "work", "root", "store"] {
+            fs::create_dir_all(dir.join(directory))?;
         }
-        let [upper, work, root] = ["upper", "work", "root"].map(|folder| dir.join(folder));
+        let [upper, work, root] = ["upper", "work", "root"].map(|directory| dir.join(directory));
         // Without `redirect_dir`, a directory of the image cannot be renamed.
         let layers = format!(
             "lowerdir={},upperdir={},workdir={},redirect_dir=on",
@@ -69,8 +69,8 @@ impl Machine {
             install.arg(&root).args(["dpkg", "--install", "/holdfast.deb"]),
             COMMAND_LIMIT,
         )?;
-        for folder in ["var/lib/holdfast", "var/lib/portsip"] {
-            fs::create_dir_all(root.join(folder))?;
+        for directory in ["var/lib/holdfast", "var/lib/portsip"] {
+            fs::create_dir_all(root.join(directory))?;
         }
         for file in fs::read_dir(files)? {
             let file = file?;

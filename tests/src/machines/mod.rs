@@ -26,7 +26,7 @@ use crate::process::{self, run_ok};
 
 const LIMIT: Duration = Duration::from_secs(30);
 const BOOT_LIMIT: Duration = Duration::from_secs(120);
-const FOLDERS: &str = "/var/tmp";
+const DIRECTORIES: &str = "/var/tmp";
 const PREFIX: &str = "holdfast-machines-";
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const ADDRESSES: [&str; 3] = ["10.91.0.1", "10.91.0.2", "10.91.0.3"];
@@ -172,7 +172,7 @@ impl Machines {
         ensure!(rustix::process::geteuid().is_root(), "booting containers requires root");
         sweep();
 
-        let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(FOLDERS)?.keep();
+        let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(DIRECTORIES)?.keep();
         process::own(&dir)?;
         let id = dir.file_name().map(|name| name.to_string_lossy().replace(PREFIX, ""));
         let mut machines = Self {
@@ -347,7 +347,7 @@ fn remove(dir: &Path, switch: &str) {
 
 /// Removes the machines that dead test processes left behind.
 pub fn sweep() {
-    let Ok(entries) = fs::read_dir(FOLDERS) else { return };
+    let Ok(entries) = fs::read_dir(DIRECTORIES) else { return };
     for entry in entries.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let Some(id) = name.strip_prefix(PREFIX) else { continue };

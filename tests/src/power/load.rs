@@ -76,18 +76,18 @@ impl Load {
         match self {
             Self::Calls { root, notes, pid_file } => {
                 service::note(&pid_file)?;
-                let folder = make(&root, RECORDINGS)?;
-                let call = move |notes: &Notes, worker: usize| record_calls(&folder, notes, worker);
+                let directory = make(&root, RECORDINGS)?;
+                let call = move |notes: &Notes, worker: usize| record_calls(&directory, notes, worker);
                 all_at_once(&notes, (0..CALLS).map(|_| call.clone()).collect())
             }
             Self::Records { root, notes, pid_file } => {
                 service::note(&pid_file)?;
-                let folder = make(&root, RECORDS)?;
-                let settings = folder.clone();
+                let directory = make(&root, RECORDS)?;
+                let settings = directory.clone();
                 let notes = Notes::open(&notes)?;
                 let (ended, wait) = std::sync::mpsc::channel();
                 let (other, other_ended) = (notes.clone(), ended.clone());
-                thread::spawn(move || drop(ended.send(append_records(&folder, &notes))));
+                thread::spawn(move || drop(ended.send(append_records(&directory, &notes))));
                 thread::spawn(move || drop(other_ended.send(replace_setting(&settings, &other))));
                 wait.recv().context("nothing to write")?
             }
@@ -95,8 +95,8 @@ impl Load {
     }
 }
 
-fn make(root: &Path, folder: &str) -> Result<PathBuf> {
-    let path = root.join(folder);
+fn make(root: &Path, directory: &str) -> Result<PathBuf> {
+    let path = root.join(directory);
     fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
     Ok(path)
 }
@@ -136,13 +136,13 @@ where
     wait.recv().context("nothing to write")?
 }
 
-fn record_calls(folder: &Path, notes: &Notes, line: usize) -> Result<()> {
+fn record_calls(directory: &Path, notes: &Notes, line: usize) -> Result<()> {
     let began = unix_ms();
     // Stagger the phone lines so that they do not all write at the same moment.
     pause(CALL_EVERY * u32::try_from(line)? / u32::try_from(CALLS)?);
     for number in 0_u64.. {
         let name = format!("{began}-{line:02}-{number}.wav");
-        let (path, pattern) = (folder.join(&name), Pattern::of(&name));
+        let (path, pattern) = (directory.join(&name), Pattern::of(&name));
         let name = format!("{RECORDINGS}/{name}");
         let mut file = File::create_new(&path).with_context(|| format!("creating {}", path.display()))?;
         let mut end = 0;
@@ -172,11 +172,11 @@ fn close(file: File) -> std::io::Result<()> {
     }
 }
 
-fn append_records(folder: &Path, notes: &Notes) -> Result<()> {
+fn append_records(directory: &Path, notes: &Notes) -> Result<()> {
     let began = unix_ms();
     for number in 0_u64.. {
         let name = format!("{began}-{number}");
-        let (path, pattern) = (folder.join(&name), Pattern::of(&name));
+        let (path, pattern) = (directory.join(&name), Pattern::of(&name));
         let mut file = File::create_new(&path).with_context(|| format!("creating {}", path.display()))?;
         let mut end = 0;
         while end < RECORDS_BYTES {
@@ -194,14 +194,14 @@ fn append_records(folder: &Path, notes: &Notes) -> Result<()> {
 
 /// Replaces the settings file repeatedly in the crash-safe way: write a new file, sync it, rename it over the old one,
 /// and sync the directory.
-fn replace_setting(folder: &Path, notes: &Notes) -> Result<()> {
-    let (fresh, target) = (folder.join("setting.new"), folder.join(SETTING));
+fn replace_setting(directory: &Path, notes: &Notes) -> Result<()> {
+    let (fresh, target) = (directory.join("setting.new"), directory.join(SETTING));
     let replace = |number: u64| -> std::io::Result<()> {
         let mut file = File::create(&fresh)?;
         file.write_all(&setting(number))?;
         file.sync_all()?;
         fs::rename(&fresh, &target)?;
-        File::open(folder)?.sync_all()
+        File::open(directory)?.sync_all()
     };
     // The numbers follow the clock, so they keep increasing on another node after a failover.
     let mut number = 0;

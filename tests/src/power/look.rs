@@ -32,8 +32,8 @@ pub struct Found {
 /// Reads all files of the workload, and prints the result as one line of JSON.
 pub fn look(root: &Path) -> Result<()> {
     let mut seen = Seen::default();
-    for folder in [RECORDINGS, RECORDS] {
-        let path = root.join(folder);
+    for directory in [RECORDINGS, RECORDS] {
+        let path = root.join(directory);
         for entry in fs::read_dir(&path).with_context(|| format!("reading {}", path.display()))? {
             let name = entry
                 .with_context(|| format!("reading {}", path.display()))?
@@ -41,7 +41,7 @@ pub fn look(root: &Path) -> Result<()> {
             let name = name.to_string_lossy();
             if !name.starts_with(SETTING) {
                 let found = found(&path.join(&*name), &name)?;
-                seen.files.insert(format!("{folder}/{name}"), found);
+                seen.files.insert(format!("{directory}/{name}"), found);
             }
         }
     }
@@ -76,10 +76,10 @@ pub fn remove(root: &Path) -> Result<()> {
         let path = root.join(name.context("reading names")?);
         fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
     }
-    for folder in [RECORDINGS, RECORDS] {
-        let path = root.join(folder);
+    for directory in [RECORDINGS, RECORDS] {
+        let path = root.join(directory);
         File::open(&path)
-            .and_then(|folder| folder.sync_all())
+            .and_then(|directory| directory.sync_all())
             .with_context(|| format!("syncing {}", path.display()))?;
     }
     Ok(())

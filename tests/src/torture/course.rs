@@ -50,8 +50,8 @@ impl Course {
     ///
     /// # Errors
     /// Fails if a worker finds a mismatch. The error lists that worker's last operations.
-    pub fn on_folder(&self, folder: &Path) -> Result<Figures> {
-        let workers = self.start(&[folder.to_owned()])?;
+    pub fn on_directory(&self, directory: &Path) -> Result<Figures> {
+        let workers = self.start(&[directory.to_owned()])?;
         let end = Deadline::after(self.length);
         while !end.passed() && workers.all_run() {
             pause(Duration::from_millis(100).min(end.left()));
@@ -66,11 +66,11 @@ impl Course {
     pub fn on_lab(&self, lab: &Lab, say: impl Fn(&str)) -> Result<Figures> {
         let roots: Vec<PathBuf> = lab.nodes().iter().map(|node| node.mnt()).collect();
         let active = lab.wait_ready(BACK_LIMIT)?;
-        let folder = lab.node(&active).mnt().join(self.folder());
-        fs::create_dir(&folder).context("creating the workers' directory")?;
-        lsetxattr(&folder, "holdfast.class", self.class.as_bytes(), XattrFlags::empty())
+        let directory = lab.node(&active).mnt().join(self.directory());
+        fs::create_dir(&directory).context("creating the workers' directory")?;
+        lsetxattr(&directory, "holdfast.class", self.class.as_bytes(), XattrFlags::empty())
             .context("setting its class")?;
-        sync_folder(&folder)?;
+        sync_directory(&directory)?;
         let workers = self.start(&roots)?;
         let count = self.strike(lab, &workers, say);
         // Report a worker's error first, because it may be the cause of an unhealthy lab.
@@ -114,7 +114,7 @@ impl Course {
     }
 
     /// Returns the test directory, relative to the mount. Its name contains the seed, so several runs can use one lab.
-    fn folder(&self) -> String {
+    fn directory(&self) -> String {
         format!("torture-{}", self.seed)
     }
 
@@ -123,13 +123,13 @@ impl Course {
             self.workers <= MOST_WORKERS,
             "at most {MOST_WORKERS} workers share a file"
         );
-        let own = self.folder();
+        let own = self.directory();
         let sequenced = roots.len() > 1 && SEQUENCED.contains(&self.class);
         let mut workers = Workers(Vec::new());
         for number in 0..self.workers {
             // At least half of the workers use private directories. Most of those test file data, which involves the
             // most code.
-            let (kind, folder) = match number % 6 {
+            let (kind, directory) = match number % 6 {
                 0 | 2 => (Kind::Data, format!("{own}/{number}")),
                 4 => (Kind::Names, format!("{own}/{number}")),
                 // The classes in `SEQUENCED` get no shared workers: a worker cannot tell how much of the others' work a
@@ -138,12 +138,12 @@ impl Course {
                 _ if sequenced => (Kind::Names, format!("{own}/{number}")),
                 _ => (Kind::Shared, format!("{own}/shared")),
             };
-            let folder_there = existing(roots, &own)?.join(&folder);
-            fs::create_dir_all(&folder_there).context("creating a worker's directory")?;
-            sync_folder(&folder_there)?;
+            let directory_there = existing(roots, &own)?.join(&directory);
+            fs::create_dir_all(&directory_there).context("creating a worker's directory")?;
+            sync_directory(&directory_there)?;
             let kind = kind.to_possible_value().expect("no kind is hidden");
             let mut command = Command::new(&self.program);
-            command.args(["work", kind.get_name(), "--folder", &folder]);
+            command.args(["work", kind.get_name(), "--folder", &directory]);
             command.args(["--seed", &(self.seed * 1000 + number).to_string()]);
             command.args(sequenced.then_some("--sequenced"));
             command
@@ -161,18 +161,19 @@ impl Course {
 }
 
 /// Syncs a directory, so that a failover cannot undo the creation of the directories that the workers use.
-fn sync_folder(folder: &Path) -> Result<()> {
-    let synced = fs::File::open(folder).and_then(|folder| folder.sync_all());
+fn sync_directory(directory: &Path) -> Result<()> {
+    let synced = fs::File::open(directory).and_then(|directory| directory.sync_all());
     synced.context("syncing a directory")
 }
 
-/// Returns the root that contains `folder`, which on a cluster is the active node's mount. Call this before any fault.
-fn existing<'a>(roots: &'a [PathBuf], folder: &str) -> Result<&'a PathBuf> {
+/// Returns the root that contains `directory`, which on a cluster is the active node's mount. Call this before any
+/// fault.
+fn existing<'a>(roots: &'a [PathBuf], directory: &str) -> Result<&'a PathBuf> {
     match roots {
         [one] => Ok(one),
         several => several
             .iter()
-            .find(|root| root.join(folder).is_dir())
+            .find(|root| root.join(directory).is_dir())
             .context("no node is active"),
     }
 }

@@ -66,7 +66,7 @@ enum Grain {
 
 pub(super) struct Data {
     place: Place,
-    folder: OwnedFd,
+    directory: OwnedFd,
     base: u64,
     file: OwnedFd,
     direct: OwnedFd,
@@ -123,8 +123,8 @@ impl Data {
         let base = BASES[random.random_range(0..BASES.len())];
         let ferry = memfd_create("ferry", MemfdFlags::CLOEXEC)?;
         loop {
-            let folder = place.open()?;
-            let opened = open(folder.as_fd(), OFlags::CREATE).and_then(|files| {
+            let directory = place.open()?;
+            let opened = open(directory.as_fd(), OFlags::CREATE).and_then(|files| {
                 ftruncate(&files.0, base)
                     .and_then(|()| fsync(&files.0))
                     .map_err(|errno| fault("creating the file", errno))
@@ -134,7 +134,7 @@ impl Data {
                 Ok((file, direct)) => {
                     return Ok(Self {
                         place: place.clone(),
-                        folder,
+                        directory,
                         base,
                         file,
                         direct,
@@ -279,7 +279,7 @@ impl Data {
                 whole("pwrite with O_DIRECT", written, len)
             }
             Op::Append { len } => {
-                let file = open_one(self.folder.as_fd(), OFlags::APPEND)?;
+                let file = open_one(self.directory.as_fd(), OFlags::APPEND)?;
                 let written = rustix::io::write(&file, &after[after.len() - len..]);
                 whole("write with O_APPEND", written, len)
             }
@@ -301,7 +301,7 @@ impl Data {
             Op::SyncData => fdatasync(&self.file).map_err(|errno| fault("fdatasync", errno)),
             Op::Forget => fadvise(&self.file, 0, None, Advice::DontNeed).map_err(|errno| fault("fadvise", errno)),
             Op::Reopen { how } => {
-                (self.file, self.direct) = open(self.folder.as_fd(), how)?;
+                (self.file, self.direct) = open(self.directory.as_fd(), how)?;
                 Ok(())
             }
             Op::Verify => self.verify(after),
@@ -450,8 +450,8 @@ impl Data {
         self.story.open += 1;
         self.story.tell(&format!("lost: {errno}"));
         let found = loop {
-            self.folder = self.place.open().map_err(|error| format!("{error:#}"))?;
-            let opened = open(self.folder.as_fd(), OFlags::empty());
+            self.directory = self.place.open().map_err(|error| format!("{error:#}"))?;
+            let opened = open(self.directory.as_fd(), OFlags::empty());
             let read = opened.and_then(|files| {
                 (self.file, self.direct) = files;
                 let found = self.content()?;
@@ -555,14 +555,14 @@ fn pieces<'a>(before: &'a [u8], after: &'a [u8], from: usize) -> impl Iterator<I
     })
 }
 
-fn open_one(folder: BorrowedFd<'_>, how: OFlags) -> Result<OwnedFd, Fault> {
+fn open_one(directory: BorrowedFd<'_>, how: OFlags) -> Result<OwnedFd, Fault> {
     let how = OFlags::RDWR | OFlags::CLOEXEC | how;
-    openat(folder, NAME, how, Mode::from_raw_mode(0o600)).map_err(|errno| fault("open", errno))
+    openat(directory, NAME, how, Mode::from_raw_mode(0o600)).map_err(|errno| fault("open", errno))
 }
 
 /// Opens the file twice: once with the page cache and once with `O_DIRECT`.
-fn open(folder: BorrowedFd<'_>, how: OFlags) -> Result<(OwnedFd, OwnedFd), Fault> {
-    Ok((open_one(folder, how)?, open_one(folder, how | OFlags::DIRECT)?))
+fn open(directory: BorrowedFd<'_>, how: OFlags) -> Result<(OwnedFd, OwnedFd), Fault> {
+    Ok((open_one(directory, how)?, open_one(directory, how | OFlags::DIRECT)?))
 }
 
 fn read(file: &OwnedFd, buffer: &mut [u8], at: u64) -> Result<usize, Fault> {

@@ -39,7 +39,7 @@ impl From<Fault> for Said {
 
 pub(super) struct Names {
     place: Place,
-    folder: OwnedFd,
+    directory: OwnedFd,
     tree: Tree,
     /// The tree before each unsynced operation, and whether that operation changed a name. This is tracked only in
     /// classes in which a failover may return to such a state.
@@ -59,7 +59,7 @@ impl Names {
         };
         Ok(Self {
             place: place.clone(),
-            folder: place.open()?,
+            directory: place.open()?,
             tree: Tree(vec![root]),
             unsynced: Vec::new(),
             inodes: BTreeMap::new(),
@@ -127,32 +127,32 @@ impl Names {
     }
 
     fn carry_out(&mut self, op: &Op) -> Result<(), Said> {
-        let folder = self.folder.as_fd();
+        let directory = self.directory.as_fd();
         let said = match op {
             Op::Create(path) => {
                 let how = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
-                openat(folder, path.join("/"), how, Mode::from_raw_mode(0o600)).map(drop)
+                openat(directory, path.join("/"), how, Mode::from_raw_mode(0o600)).map(drop)
             }
             Op::CreateUnnamed(path) => {
                 let how = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-                openat(folder, ".", how, Mode::from_raw_mode(0o600)).and_then(|file| {
+                openat(directory, ".", how, Mode::from_raw_mode(0o600)).and_then(|file| {
                     let made = format!("/proc/self/fd/{}", file.as_raw_fd());
-                    linkat(CWD, made, folder, path.join("/"), AtFlags::SYMLINK_FOLLOW)
+                    linkat(CWD, made, directory, path.join("/"), AtFlags::SYMLINK_FOLLOW)
                 })
             }
-            Op::MakeDirectory(path) => mkdirat(folder, path.join("/"), Mode::from_raw_mode(0o700)),
-            Op::Symlink(path) => symlinkat("somewhere", folder, path.join("/")),
-            Op::Link { from, to } => linkat(folder, from.join("/"), folder, to.join("/"), AtFlags::empty()),
-            Op::Unlink(path) => unlinkat(folder, path.join("/"), AtFlags::empty()),
-            Op::RemoveDirectory(path) => unlinkat(folder, path.join("/"), AtFlags::REMOVEDIR),
-            Op::Rename { from, to, how } => renameat_with(folder, from.join("/"), folder, to.join("/"), *how),
+            Op::MakeDirectory(path) => mkdirat(directory, path.join("/"), Mode::from_raw_mode(0o700)),
+            Op::Symlink(path) => symlinkat("somewhere", directory, path.join("/")),
+            Op::Link { from, to } => linkat(directory, from.join("/"), directory, to.join("/"), AtFlags::empty()),
+            Op::Unlink(path) => unlinkat(directory, path.join("/"), AtFlags::empty()),
+            Op::RemoveDirectory(path) => unlinkat(directory, path.join("/"), AtFlags::REMOVEDIR),
+            Op::Rename { from, to, how } => renameat_with(directory, from.join("/"), directory, to.join("/"), *how),
             Op::Mode(path, mode) => {
-                rustix::fs::chmodat(folder, path.join("/"), Mode::from_raw_mode(*mode), AtFlags::empty())
+                rustix::fs::chmodat(directory, path.join("/"), Mode::from_raw_mode(*mode), AtFlags::empty())
             }
             Op::Owner(path, id) => {
                 let (user, group) = (Uid::from_raw(*id), Gid::from_raw(*id));
                 chownat(
-                    folder,
+                    directory,
                     path.join("/"),
                     Some(user),
                     Some(group),
@@ -165,10 +165,10 @@ impl Names {
                     last_access: at(0, UTIME_OMIT),
                     last_modification: at(*seconds, 0),
                 };
-                utimensat(folder, path.join("/"), &times, AtFlags::SYMLINK_NOFOLLOW)
+                utimensat(directory, path.join("/"), &times, AtFlags::SYMLINK_NOFOLLOW)
             }
-            Op::Colour(path, colour) => lsetxattr(by_path(folder, path), COLOUR, &[*colour], XattrFlags::empty()),
-            Op::SyncDirectory => fsync(folder),
+            Op::Colour(path, colour) => lsetxattr(by_path(directory, path), COLOUR, &[*colour], XattrFlags::empty()),
+            Op::SyncDirectory => fsync(directory),
             Op::Look(path) => return self.look(path).map_err(Said::from),
             Op::List => return self.verify().map_err(Said::from),
         };
@@ -176,7 +176,7 @@ impl Names {
     }
 
     fn look(&self, path: &Path) -> Result<(), Fault> {
-        let shown = statat(&self.folder, path.join("/"), AtFlags::SYMLINK_NOFOLLOW);
+        let shown = statat(&self.directory, path.join("/"), AtFlags::SYMLINK_NOFOLLOW);
         match (shown, self.tree.find(path)) {
             (Ok(shown), Ok(number)) if kind(shown.st_mode) == Some(self.tree.0[number].kind) => Ok(()),
             (Ok(shown), expected) => wrong!("stat shows mode {:o}; expected {expected:?}", shown.st_mode),
@@ -190,7 +190,7 @@ impl Names {
 
     fn verify(&mut self) -> Result<(), Fault> {
         let mut found = Listing::new();
-        list(self.folder.as_fd(), "", &mut found)?;
+        list(self.directory.as_fd(), "", &mut found)?;
         match difference(&self.tree.listing(), &found, &mut self.inodes) {
             None => Ok(()),
             Some(what) => wrong!("{what}"),
@@ -203,15 +203,15 @@ impl Names {
         self.story.open += 1;
         self.story.tell(&format!("lost: {errno}"));
         let found = loop {
-            self.folder = self.place.open().map_err(|error| format!("{error:#}"))?;
+            self.directory = self.place.open().map_err(|error| format!("{error:#}"))?;
             let mut found = Listing::new();
             // Sync first: the same node may still be active, and a later failover could undo what is found now.
             let synced = if self.place.sequenced {
-                sync_all(self.folder.as_fd())
+                sync_all(self.directory.as_fd())
             } else {
                 Ok(())
             };
-            match synced.and_then(|()| list(self.folder.as_fd(), "", &mut found)) {
+            match synced.and_then(|()| list(self.directory.as_fd(), "", &mut found)) {
                 Ok(()) => break found,
                 Err(Fault::Lost(errno)) => self.story.tell(&format!("lost again: {errno}")),
                 Err(Fault::Wrong(what)) => return Err(what),
@@ -286,24 +286,24 @@ const COLOUR: &str = "user.colour";
 
 /// Makes all earlier changes durable. A directory sync covers attribute changes only if a name changed after them, so
 /// this first creates and removes a directory.
-fn sync_all(folder: BorrowedFd<'_>) -> Result<(), Fault> {
+fn sync_all(directory: BorrowedFd<'_>) -> Result<(), Fault> {
     const NAME: &str = "sync";
-    match mkdirat(folder, NAME, Mode::RWXU) {
+    match mkdirat(directory, NAME, Mode::RWXU) {
         Ok(()) | Err(Errno::EXIST) => {}
         Err(errno) => return Err(fault("mkdir", errno)),
     }
-    let removed = unlinkat(folder, NAME, AtFlags::REMOVEDIR).and_then(|()| fsync(folder));
+    let removed = unlinkat(directory, NAME, AtFlags::REMOVEDIR).and_then(|()| fsync(directory));
     removed.map_err(|errno| fault("rmdir and fsync", errno))
 }
 
 /// Builds a path through `/proc/self/fd`, because the calls for extended attributes take no directory descriptor.
-fn by_path(folder: BorrowedFd<'_>, path: &[&str]) -> String {
-    format!("/proc/self/fd/{}/{}", folder.as_raw_fd(), path.join("/"))
+fn by_path(directory: BorrowedFd<'_>, path: &[&str]) -> String {
+    format!("/proc/self/fd/{}/{}", directory.as_raw_fd(), path.join("/"))
 }
 
-fn colour(folder: BorrowedFd<'_>, name: &str, kind: Kind) -> Result<Option<u8>, Fault> {
+fn colour(directory: BorrowedFd<'_>, name: &str, kind: Kind) -> Result<Option<u8>, Fault> {
     let mut value = [0; 2];
-    match lgetxattr(by_path(folder, &[name]), COLOUR, &mut value) {
+    match lgetxattr(by_path(directory, &[name]), COLOUR, &mut value) {
         Ok(1) => Ok(Some(value[0])),
         Ok(len) => wrong!("{name} has a colour of {len} bytes"),
         Err(Errno::NODATA) => Ok(None),
@@ -321,9 +321,9 @@ fn kind(mode: u32) -> Option<Kind> {
     }
 }
 
-fn list(folder: BorrowedFd<'_>, path: &str, out: &mut Listing<u64>) -> Result<(), Fault> {
+fn list(directory: BorrowedFd<'_>, path: &str, out: &mut Listing<u64>) -> Result<(), Fault> {
     let mut seen = BTreeSet::new();
-    for entry in Dir::read_from(folder).map_err(|errno| fault("opendir", errno))? {
+    for entry in Dir::read_from(directory).map_err(|errno| fault("opendir", errno))? {
         let entry = entry.map_err(|errno| fault("readdir", errno))?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if name == "." || name == ".." {
@@ -332,7 +332,7 @@ fn list(folder: BorrowedFd<'_>, path: &str, out: &mut Listing<u64>) -> Result<()
         if !seen.insert(name.clone()) {
             wrong!("readdir of {path}/ shows {name} twice");
         }
-        let shown = statat(folder, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
+        let shown = statat(directory, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
             .map_err(|errno| fault("stat of a name that readdir shows", errno))?;
         let below = format!("{path}/{name}");
         let Some(kind) = kind(shown.st_mode) else {
@@ -345,12 +345,12 @@ fn list(folder: BorrowedFd<'_>, path: &str, out: &mut Listing<u64>) -> Result<()
             Kind::Directory => {
                 let how = OFlags::DIRECTORY | OFlags::CLOEXEC;
                 let inner =
-                    openat(folder, entry.file_name(), how, Mode::empty()).map_err(|errno| fault("open", errno))?;
+                    openat(directory, entry.file_name(), how, Mode::empty()).map_err(|errno| fault("open", errno))?;
                 list(inner.as_fd(), &below, out)?;
             }
             Kind::Link => {
                 let target =
-                    readlinkat(folder, entry.file_name(), Vec::new()).map_err(|errno| fault("readlink", errno))?;
+                    readlinkat(directory, entry.file_name(), Vec::new()).map_err(|errno| fault("readlink", errno))?;
                 if target.to_bytes() != b"somewhere" {
                     wrong!("{below} leads to {target:?}");
                 }
@@ -366,7 +366,7 @@ fn list(folder: BorrowedFd<'_>, path: &str, out: &mut Listing<u64>) -> Result<()
                     mode: shown.st_mode & 0o7777,
                     owner: shown.st_uid,
                     time: Some(shown.st_mtime),
-                    colour: colour(folder, &name, kind)?,
+                    colour: colour(directory, &name, kind)?,
                 },
                 links: shown.st_nlink as u64,
             },

@@ -18,7 +18,7 @@ pub struct Place {
     pub roots: Vec<PathBuf>,
     /// The worker's directory, relative to each root.
     #[arg(long)]
-    pub folder: String,
+    pub directory: String,
     /// Allow a failover to undo the most recent unsynced operations, newest first.
     #[arg(long)]
     pub sequenced: bool,
@@ -40,9 +40,9 @@ impl Place {
         wait_for("a mount that works", BACK_LIMIT, || {
             let mut why = anyhow!("there is no mount");
             for root in &self.roots {
-                let path = root.join(&self.folder);
+                let path = root.join(&self.directory);
                 match openat(CWD, &path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()) {
-                    Ok(folder) => return Ok(Some(folder)),
+                    Ok(directory) => return Ok(Some(directory)),
                     Err(errno) => why = why.context(format!("{}: {errno}", path.display())),
                 }
             }

@@ -81,7 +81,7 @@ enum Op {
 }
 
 struct Files {
-    folder: OwnedFd,
+    directory: OwnedFd,
     table: OwnedFd,
     direct: OwnedFd,
     log: OwnedFd,
@@ -102,10 +102,10 @@ pub(super) struct Shared {
 
 impl Files {
     fn open(place: &Place, owner: u64) -> anyhow::Result<Result<Self, Fault>> {
-        let folder = place.open()?;
+        let directory = place.open()?;
         let open = |name: &str, how: OFlags| {
             let how = how | OFlags::CLOEXEC | OFlags::CREATE;
-            openat(&folder, name, how, Mode::from_raw_mode(0o600)).map_err(|errno| fault("open", errno))
+            openat(&directory, name, how, Mode::from_raw_mode(0o600)).map_err(|errno| fault("open", errno))
         };
         // Use both access modes. The mount handles a close and a failed write differently if the descriptor could have
         // a mapping.
@@ -121,7 +121,7 @@ impl Files {
             Ok((table, direct, log, reader))
         });
         Ok(opened.map(|(table, direct, log, reader)| Self {
-            folder,
+            directory,
             table,
             direct,
             log,
@@ -256,15 +256,15 @@ impl Shared {
             }
             Op::Make { name } => {
                 let how = OFlags::CREATE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC;
-                let made = openat(&files.folder, self.name(name), how, Mode::from_raw_mode(0o600));
+                let made = openat(&files.directory, self.name(name), how, Mode::from_raw_mode(0o600));
                 made.map(drop).map_err(|errno| fault("open with O_EXCL", errno))
             }
             Op::Remove { name } => {
-                unlinkat(&files.folder, self.name(name), AtFlags::empty()).map_err(|errno| fault("unlink", errno))
+                unlinkat(&files.directory, self.name(name), AtFlags::empty()).map_err(|errno| fault("unlink", errno))
             }
             Op::Move { from, to } => {
                 let (from, to) = (self.name(from), self.name(to));
-                renameat_with(&files.folder, from, &files.folder, to, RenameFlags::empty())
+                renameat_with(&files.directory, from, &files.directory, to, RenameFlags::empty())
                     .map_err(|errno| fault("rename", errno))
             }
             Op::List => self.list(),
@@ -348,7 +348,7 @@ impl Shared {
     fn list(&self) -> Result<(), Fault> {
         let prefix = format!("of-{}-", self.owner);
         let mut found = Vec::new();
-        for entry in Dir::read_from(&self.files.folder).map_err(|errno| fault("opendir", errno))? {
+        for entry in Dir::read_from(&self.files.directory).map_err(|errno| fault("opendir", errno))? {
             let entry = entry.map_err(|errno| fault("readdir", errno))?;
             let name = entry.file_name().to_string_lossy();
             found.extend(name.strip_prefix(&prefix).and_then(|number| number.parse::<u32>().ok()));
@@ -432,7 +432,7 @@ impl Shared {
     }
 
     fn is_there(&self, name: u32) -> Result<bool, Fault> {
-        match statat(&self.files.folder, self.name(name), AtFlags::empty()) {
+        match statat(&self.files.directory, self.name(name), AtFlags::empty()) {
             Ok(_) => Ok(true),
             Err(Errno::NOENT) => Ok(false),
             Err(errno) => Err(fault("stat", errno)),

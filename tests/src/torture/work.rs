@@ -65,7 +65,7 @@ pub fn run(kind: Kind, seed: u64, place: &Place) -> Result<()> {
     };
     match outcome {
         Ok(()) => println!("{} {}", story.operations, story.open),
-        Err(what) => bail!("{:?} in {}, seed {seed}: {what}\n{story}", kind, place.folder),
+        Err(what) => bail!("{:?} in {}, seed {seed}: {what}\n{story}", kind, place.directory),
     }
     Ok(())
 }

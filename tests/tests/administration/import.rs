@@ -21,7 +21,7 @@ use holdfast_tests::process::run_ok;
 use rustix::fs::{SeekFrom, XattrFlags, lgetxattr, lsetxattr, seek};
 use tempfile::TempDir;
 
-fn folder() -> TempDir {
+fn scratch() -> TempDir {
     // The tests need extended attributes, ACLs and holes, which /tmp may not support.
     tempfile::Builder::new()
         .prefix("holdfast-import-")
@@ -184,7 +184,7 @@ impl Drop for Writer {
 #[test]
 fn a_tree_comes_in_as_it_is_while_it_is_in_use_and_at_its_end() {
     // The source is a separate file system, like the data volume of a PBX.
-    let aside = folder();
+    let aside = scratch();
     let (image, point) = (aside.path().join("image"), aside.path().join("volume"));
     let volume = Disk::make(image, point, 200, &["mkfs.ext4", "-q", "-F", "-b", "4096", "-I", "256"]);
     let source = volume.point();
@@ -277,7 +277,7 @@ fn a_tree_comes_in_as_it_is_while_it_is_in_use_and_at_its_end() {
     // `holdfast export` copies the tree back out, from the store of any node.
     let standby = lab.others(active.name())[0].clone();
     standby.kill().unwrap();
-    let (config, back) = (standby.files().config(), folder());
+    let (config, back) = (standby.files().config(), scratch());
     let out = back.path().join("out");
     let words = ["holdfast", "export", "--config", text(&config), "--out", text(&out)];
     let exported = standby.exec_within(&words, PATIENCE).unwrap();
@@ -299,7 +299,7 @@ fn imported_or_changing(lab: &Lab, node: &Node, source: &str) -> String {
 
 #[test]
 fn awkward_names_are_escaped_reversibly_and_never_split_a_line() {
-    let (source, elsewhere) = (folder(), folder());
+    let (source, elsewhere) = (scratch(), scratch());
     let name = OsStr::from_bytes(b"a\nproblem\tb\x1b[31m\\n\xe9\xe2\x80\xae");
     let shown = r"a\nproblem\tb\x1b[31m\\n\xe9\xe2\x80\xae";
     fs::create_dir(source.path().join(name)).unwrap();
@@ -334,7 +334,7 @@ fn awkward_names_are_escaped_reversibly_and_never_split_a_line() {
 
 #[test]
 fn an_import_goes_on_where_it_was_killed_and_on_another_node() {
-    let source = folder();
+    let source = scratch();
     let source = source.path();
     for directory in 0..10 {
         let directory = source.join(format!("d{directory}"));
@@ -388,7 +388,7 @@ fn an_import_goes_on_where_it_was_killed_and_on_another_node() {
 
 #[test]
 fn what_there_is_no_room_for_is_not_begun() {
-    let source = folder();
+    let source = scratch();
     let huge = source.path().join("huge");
     command(&["fallocate", "-l", "600M", text(&huge)]);
     let disks = Disks::ext4([700; 3]);
@@ -447,8 +447,8 @@ fn what_cannot_be_brought_in_can_be_done_without() {
 
 #[test]
 fn what_cannot_be_imported_is_said_before_anything_is_done() {
-    let source = folder();
-    let other = folder();
+    let source = scratch();
+    let other = scratch();
     fs::write(source.path().join("a"), "a").unwrap();
     command(&["touch", "-d", "-1 day", text(&source.path().join("a"))]);
     let lab = lab(LabOptions::default());
@@ -571,7 +571,7 @@ fn a_database_goes_on_from_where_it_was_imported() {
         query() { psql -h "$sockets" -p 5499 -AtX "$@" postgres; }
         sums='SELECT (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(bbalance) FROM pgbench_branches), (SELECT count(*) FROM pgbench_history)'
     "#;
-    let (source, sockets) = (folder(), folder());
+    let (source, sockets) = (scratch(), scratch());
     let database = source.path().join("postgresql/data");
     fs::create_dir_all(&database).unwrap();
     fs::set_permissions(source.path(), PermissionsExt::from_mode(0o755)).unwrap();

@@ -99,34 +99,37 @@ fn join(node: &Node, token: &str) -> (bool, String) {
 
 /// A dead machine that could be repaired and started again: its store and configuration, kept in another directory.
 struct Old {
-    folder: PathBuf,
-    /// The configuration from the time when the machine died, with its paths changed to `folder`.
+    directory: PathBuf,
+    /// The configuration from the time when the machine died, with its paths changed to `directory`.
     configuration: String,
 }
 
 impl Old {
     fn keep(node: &Node) -> Self {
-        let folder = node.dir().with_extension("old");
-        fs::create_dir(&folder).unwrap();
-        fs::rename(node.dir().join("store"), folder.join("store")).unwrap();
-        fs::create_dir(folder.join("mnt")).unwrap();
-        let (from, to) = (node.dir().display().to_string(), folder.display().to_string());
+        let directory = node.dir().with_extension("old");
+        fs::create_dir(&directory).unwrap();
+        fs::rename(node.dir().join("store"), directory.join("store")).unwrap();
+        fs::create_dir(directory.join("mnt")).unwrap();
+        let (from, to) = (node.dir().display().to_string(), directory.display().to_string());
         let text = fs::read_to_string(node.files().config()).unwrap();
         let configuration = text.replace(&format!("{from}/"), &format!("{to}/"));
         fs::remove_file(node.files().config()).unwrap();
-        Self { folder, configuration }
+        Self {
+            directory,
+            configuration,
+        }
     }
 
     /// Runs the old machine's daemon until a few seconds after its peers have refused it for this reason, and asserts that
     /// it gets no resync.
     fn assert_refused(&self, node: &Node, reason: &str) {
-        let log = self.folder.join("log");
-        fs::write(self.folder.join("holdfast.toml"), &self.configuration).unwrap();
+        let log = self.directory.join("log");
+        fs::write(self.directory.join("holdfast.toml"), &self.configuration).unwrap();
         let mut command = node.command("holdfast").unwrap();
         command
             .arg("serve")
             .arg("--config")
-            .arg(self.folder.join("holdfast.toml"));
+            .arg(self.directory.join("holdfast.toml"));
         command.stdout(Stdio::null()).stderr(File::create(&log).unwrap());
         let mut daemon = command.spawn().unwrap();
         // The start may be slow, because all nodes share one disk. A timeout is ignored here, because the caller checks
@@ -225,7 +228,7 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
     assert!(old.configuration.contains("revision = 100"));
     old.assert_refused(&dead, RETIRED);
     assert_eq!(
-        fs::read_to_string(old.folder.join("holdfast.toml")).unwrap(),
+        fs::read_to_string(old.directory.join("holdfast.toml")).unwrap(),
         old.configuration
     );
     assert!(fs::read_to_string(active.files().config()).unwrap().contains(&address));

@@ -9,7 +9,7 @@ use holdfast_tests::clock::wait_for;
 use holdfast_tests::demo::calls::Fault;
 use holdfast_tests::demo::calls::scenario::Scenario;
 use holdfast_tests::demo::calls::site::{self, Site};
-use holdfast_tests::lab::{Lab, take_down::take_down, temporary_folder};
+use holdfast_tests::lab::{Lab, take_down::take_down, temporary_directory};
 use holdfast_tests::phones::{Account, Side};
 use holdfast_tests::process::{run, run_ok};
 
@@ -230,7 +230,7 @@ impl Drop for LabDirectory {
 
 #[test]
 fn the_lab_merges_settings_and_fills_in_the_vip() {
-    let directory = LabDirectory(temporary_folder().unwrap());
+    let directory = LabDirectory(temporary_directory().unwrap());
     let settings = r#"
         timers.grace_ms = 4321
         unit = [{ name = "first", start = ["/bin/sh", "-c", "exec sleep 600", "{vip}"] }]
@@ -268,7 +268,7 @@ fn the_lab_merges_settings_and_fills_in_the_vip() {
 
 #[test]
 fn the_lab_refuses_settings_that_are_not_toml() {
-    let directory = LabDirectory(temporary_folder().unwrap());
+    let directory = LabDirectory(temporary_directory().unwrap());
     let output = run(&mut directory.up(&[("settings", "[timers")]), PATIENCE).unwrap();
     let message = String::from_utf8_lossy(&output.stderr);
     assert!(

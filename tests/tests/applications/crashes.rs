@@ -287,10 +287,10 @@ fn verify(server: &Server, acknowledged: Numbers) -> Numbers {
 }
 
 pub(crate) fn initialise(active: &Node) {
-    let folder = active.mnt().join("postgresql");
-    fs::create_dir(&folder).unwrap();
+    let directory = active.mnt().join("postgresql");
+    fs::create_dir(&directory).unwrap();
     let (user, group) = postgresql::postgres_ids().unwrap();
-    std::os::unix::fs::chown(&folder, Some(user), Some(group)).unwrap();
+    std::os::unix::fs::chown(&directory, Some(user), Some(group)).unwrap();
     let mut initdb = as_postgres(&program("initdb"));
     initdb.args([
         "--auth=trust",
@@ -299,7 +299,7 @@ pub(crate) fn initialise(active: &Node) {
         "--data-checksums",
         "-D",
     ]);
-    run_ok(initdb.arg(folder.join("data")), TOOL).unwrap();
+    run_ok(initdb.arg(directory.join("data")), TOOL).unwrap();
 }
 
 /// Points the tablespace links to this node's mount. The links are absolute, and in a lab each node has a different
@@ -395,9 +395,9 @@ fn postgresql_loses_no_commit_and_tears_none_however_often_it_is_killed() {
     assert_ne!(transactions, "0", "pgbench did nothing");
     server.sql("VACUUM FULL");
     server.tool("pg_amcheck", &["--install-missing", "--heapallindexed", "--all"]);
-    let folder = active.mnt().join("postgresql");
-    let [backup, moved] = ["backup", "backup-space"].map(|name| folder.join(name));
-    let mapping = format!("{}={}", folder.join("space").display(), moved.display());
+    let directory = active.mnt().join("postgresql");
+    let [backup, moved] = ["backup", "backup-space"].map(|name| directory.join(name));
+    let mapping = format!("{}={}", directory.join("space").display(), moved.display());
     let benchmark = server.benchmark();
     server.tool(
         "pg_basebackup",

@@ -200,14 +200,14 @@ fn no_commit_is_lost(store: &str, examine: &'static str, modes: [&'static str; 2
 }
 
 /// Runs a script in a directory of the class `default` and in one of the class `logs`. Returns both outputs.
-fn in_log_folders(script: &'static str) -> [String; 2] {
+fn in_log_directories(script: &'static str) -> [String; 2] {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
-    let said = ["log", "pbx/log"].map(|folder| {
-        let folder = active.mnt().join(folder);
+    let said = ["log", "pbx/log"].map(|directory| {
+        let directory = active.mnt().join(directory);
         let ran = start(move || {
-            fs::create_dir_all(&folder)?;
-            run_ok(Command::new("sh").args(["-euc", script]).arg(&folder), PATIENCE)
+            fs::create_dir_all(&directory)?;
+            run_ok(Command::new("sh").args(["-euc", script]).arg(&directory), PATIENCE)
         });
         ran.within(PATIENCE).expect("logrotate ends").unwrap()
     });
@@ -226,7 +226,7 @@ fn logrotate_keeps_every_line() {
         while kill -0 $writer 2>/dev/null; do logrotate -s "$0/state" -f rotate.conf; done
         wait $writer; cat moved.log* | sort -u | wc -l; ls moved.log.* | wc -l
     "#;
-    for said in in_log_folders(script) {
+    for said in in_log_directories(script) {
         let numbers: Vec<u64> = said.split_whitespace().map(|word| word.parse().unwrap()).collect();
         assert_eq!(numbers[0], 3000, "lines are missing: {said}");
         assert!(numbers[1] > 1, "nothing was rotated: {said}");
@@ -248,7 +248,7 @@ fn logrotate_cuts_a_log_that_is_held_open() {
         done
         seq -f 'line %g' 400 > wanted; cat $(ls -v -r held.log*) | cmp - wanted; ls held.log.* | wc -l
     "#;
-    for said in in_log_folders(script) {
+    for said in in_log_directories(script) {
         assert_eq!(said.trim(), "8");
     }
 }
@@ -259,7 +259,7 @@ fn logrotate_cuts_a_log_that_is_held_open() {
 fn a_bind_mount_of_a_folder_ends_with_the_role() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
-    let folder = active.mnt().join("container");
+    let directory = active.mnt().join("container");
     let script = r#"
         mkdir "$0"; echo before > "$0/file"; mkdir "$1"; mount --bind "$0" "$1"
         cat "$1/file"; echo more >> "$1/file"; cat "$0/file" | wc -l; echo ready
@@ -269,7 +269,7 @@ fn a_bind_mount_of_a_folder_ends_with_the_role() {
     let bound = active.dir().join("bound");
     let mut child = Command::new("unshare")
         .args(["--mount", "--propagation", "private", "sh", "-c", script])
-        .args([&folder, &bound])
+        .args([&directory, &bound])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()

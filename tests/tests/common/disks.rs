@@ -163,20 +163,20 @@ impl Drop for Frozen {
 pub(crate) struct Disks {
     // Fields are dropped in this order, so the disks are unmounted before their directory is removed.
     pub(crate) of_nodes: Vec<Disk>,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Disks {
     /// Creates ext4 disks of these sizes in MiB for n1, n2 and n3.
     pub(crate) fn ext4(mib: [u64; 3]) -> Self {
-        let folder = folder();
-        let of_nodes = in_folder(folder.path(), folder.path(), mib);
-        Self { of_nodes, folder }
+        let directory = directory();
+        let of_nodes = in_directory(directory.path(), directory.path(), mib);
+        Self { of_nodes, directory }
     }
 
     /// Creates three ext4 disks that each have `mib` MiB and only `inodes` inodes.
     pub(crate) fn of_few_inodes(mib: u64, inodes: u64) -> Self {
-        let folder = folder();
+        let directory = directory();
         let mkfs = [
             "mkfs.ext4",
             "-q",
@@ -190,14 +190,14 @@ impl Disks {
         ];
         let make = |node: &str| {
             Disk::make(
-                folder.path().join(format!("{node}.img")),
-                folder.path().join(node),
+                directory.path().join(format!("{node}.img")),
+                directory.path().join(node),
                 mib,
                 &mkfs,
             )
         };
         let of_nodes = NODES.into_iter().map(make).collect();
-        Self { of_nodes, folder }
+        Self { of_nodes, directory }
     }
 
     pub(crate) fn of(&self, node: &str) -> &Disk {
@@ -214,47 +214,50 @@ impl Disks {
 
     /// Returns the options for a lab whose stores are on these disks.
     pub(crate) fn options(&self) -> LabOptions {
-        let store = self.folder.path().join("{node}/store");
+        let store = self.directory.path().join("{node}/store");
         LabOptions::default().set("store.path", text(&store))
     }
 }
 
-const FOLDERS: &str = "/var/tmp";
+const DIRECTORIES: &str = "/var/tmp";
 const PREFIX: &str = "holdfast-disks-";
 
-pub(crate) fn folder() -> TempDir {
+pub(crate) fn directory() -> TempDir {
     sweep();
-    let folder = tempfile::Builder::new().prefix(PREFIX).tempdir_in(FOLDERS).unwrap();
-    fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
-    process::own(folder.path()).unwrap();
-    folder
+    let directory = tempfile::Builder::new().prefix(PREFIX).tempdir_in(DIRECTORIES).unwrap();
+    fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
+    process::own(directory.path()).unwrap();
+    directory
 }
 
 /// Removes the disks that crashed tests have left behind. A disk that is still frozen prevents killing its daemon.
 pub(crate) fn sweep() {
-    let Ok(entries) = fs::read_dir(FOLDERS) else { return };
+    let Ok(entries) = fs::read_dir(DIRECTORIES) else { return };
     let left = entries
         .flatten()
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX));
-    for folder in left.map(|entry| entry.path()).filter(|folder| is_orphaned(folder)) {
-        for point in NODES.map(|node| folder.join(node)) {
+    for directory in left
+        .map(|entry| entry.path())
+        .filter(|directory| is_orphaned(directory))
+    {
+        for point in NODES.map(|node| directory.join(node)) {
             for words in [["fsfreeze", "--unfreeze"], ["umount", "--lazy"]] {
                 let mut command = Command::new(words[0]);
                 // Errors are ignored, because the disk may be neither frozen nor mounted.
                 drop(command.arg(words[1]).arg(&point).stderr(Stdio::null()).status());
             }
         }
-        drop(fs::remove_dir_all(&folder));
+        drop(fs::remove_dir_all(&directory));
     }
 }
 
-/// Creates an ext4 image for each node in `images`, and mounts it at `folder/NODE`.
-pub(crate) fn in_folder(folder: &Path, images: &Path, mib: [u64; 3]) -> Vec<Disk> {
+/// Creates an ext4 image for each node in `images`, and mounts it at `directory/NODE`.
+pub(crate) fn in_directory(directory: &Path, images: &Path, mib: [u64; 3]) -> Vec<Disk> {
     let make = |(node, mib): (&str, u64)| {
         let image = images.join(format!("{node}.img"));
         Disk::make(
             image,
-            folder.join(node),
+            directory.join(node),
             mib,
             &["mkfs.ext4", "-q", "-F", "-m", "0", "-b", "4096"],
         )

@@ -103,10 +103,10 @@ impl Drop for Limited {
     }
 }
 
-/// Evicts all files below `folder` from the page cache, so that the next read goes to the disk.
-pub(crate) fn forget(folder: &Path) {
-    syncfs(fs::File::open(folder).unwrap()).unwrap();
-    for entry in fs::read_dir(folder).unwrap().flatten() {
+/// Evicts all files below `directory` from the page cache, so that the next read goes to the disk.
+pub(crate) fn forget(directory: &Path) {
+    syncfs(fs::File::open(directory).unwrap()).unwrap();
+    for entry in fs::read_dir(directory).unwrap().flatten() {
         let path = entry.path();
         if path.is_dir() {
             forget(&path);

@@ -116,9 +116,9 @@ fn what_was_acknowledged_survives_the_death_of_the_active_node() {
     let lab = lab(LabOptions::default());
     let mut active = ready(&lab);
     for round in 0..2 {
-        let folder = format!("round-{round}");
-        fs::create_dir(active.mnt().join(&folder)).unwrap();
-        let path = |node: &Node, name: &str| node.mnt().join(&folder).join(name);
+        let directory = format!("round-{round}");
+        fs::create_dir(active.mnt().join(&directory)).unwrap();
+        let path = |node: &Node, name: &str| node.mnt().join(&directory).join(name);
         let received = Appender::start(path(&active, "received"), false);
         let durable = Appender::start(path(&active, "durable"), true);
         received.wait_for(100);
@@ -405,8 +405,8 @@ fn without_a_majority_nothing_is_acknowledged_and_all_waiters_end() {
         write_synced(path("two"), "y"),
         write(path("before"), "changed"),
     ];
-    let folder = path("folder");
-    let folder = start(move || fs::create_dir(folder));
+    let directory = path("folder");
+    let directory = start(move || fs::create_dir(directory));
     for (at, writer) in writers.iter().enumerate() {
         let outcome = writer
             .within(deadline + SLACK)
@@ -417,7 +417,7 @@ fn without_a_majority_nothing_is_acknowledged_and_all_waiters_end() {
         let known = [libc::EIO, libc::ENOTCONN, libc::ECONNABORTED, libc::EAGAIN, libc::EROFS];
         assert!(known.contains(&errno.unwrap_or(0)), "writer {at}: errno {errno:?}");
     }
-    folder
+    directory
         .within(deadline + SLACK)
         .expect("mkdir ends")
         .expect_err("nothing is acknowledged");

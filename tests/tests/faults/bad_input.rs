@@ -162,11 +162,11 @@ fn set(table: &mut toml::Table, section: &str, key: &str, value: &str) {
 fn a_file_system_that_can_t_hold_the_largest_file_is_refused() {
     let (lab, standby) = with_dead_standby();
     let store = standby.files().store();
-    let folder = disks::folder();
-    let aside = folder.path().join("aside");
+    let directory = disks::directory();
+    let aside = directory.path().join("aside");
     fs::rename(&store, &aside).unwrap();
     let mkfs = ["mkfs.ext4", "-q", "-F", "-b", "1024"];
-    let disk = Disk::make(folder.path().join("image"), store.clone(), 300, &mkfs);
+    let disk = Disk::make(directory.path().join("image"), store.clone(), 300, &mkfs);
     assert_refuses(&standby, &["cannot hold files of 16 TiB", "mkfs.ext4 -b 4096"]);
     assert!(disk.unmount(), "the daemon has ended");
     fs::remove_dir(&store).unwrap();

@@ -23,11 +23,11 @@ struct Clocks(TempDir);
 
 impl Clocks {
     fn new() -> Self {
-        let folder = tempfile::Builder::new()
+        let directory = tempfile::Builder::new()
             .prefix("holdfast-clocks-")
             .tempdir_in("/var/tmp")
             .unwrap();
-        let clocks = Self(folder);
+        let clocks = Self(directory);
         let (source, library) = (clocks.path("wrong_clock.c"), clocks.path("wrong_clock.so"));
         fs::write(&source, include_str!("clocks/wrong_clock.c")).unwrap();
         let mut compile = Command::new("cc");

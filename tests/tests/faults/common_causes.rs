@@ -1,6 +1,6 @@
 //! A resource limit or an input that affects all three nodes at once must not stop any of them.
 
-use crate::common::disks::{Disk, command, folder};
+use crate::common::disks::{Disk, command, directory};
 use crate::common::{PATIENCE, assert_same, content, lab, log, ready, seconds, start, write_synced};
 use holdfast_storage::disk::io::{Io, Kind};
 use holdfast_storage::disk::lock::StoreLock;
@@ -60,7 +60,7 @@ fn a_store_stays_locked_until_the_writes_of_a_killed_process_have_landed() {
     if let Some(why) = io_uring_refusal() {
         return crate::common::skip::skip(&format!("io_uring is unavailable: {why}"));
     }
-    let (top, mkfs) = (folder(), ["mkfs.ext4", "-q", "-b", "4096", "-O", "^has_journal"]);
+    let (top, mkfs) = (directory(), ["mkfs.ext4", "-q", "-b", "4096", "-O", "^has_journal"]);
     let outer = Disk::make(top.path().join("image"), top.path().join("outer"), 128, &mkfs);
     let inner = Disk::make(outer.point().join("image"), top.path().join("inner"), 64, &mkfs);
     let store = inner.point().to_owned();

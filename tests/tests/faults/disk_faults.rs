@@ -354,9 +354,9 @@ pub(crate) fn switch(lab: &Lab, to: &Node) {
     assert_eq!(lab.wait_active(PATIENCE).unwrap(), to.name());
 }
 
-fn spoil_largest(folder: &Path) {
-    let folders = fs::read_dir(folder).unwrap().flatten();
-    let files = folders.flat_map(|folder| fs::read_dir(folder.path()).unwrap().flatten());
+fn spoil_largest(directory: &Path) {
+    let directories = fs::read_dir(directory).unwrap().flatten();
+    let files = directories.flat_map(|directory| fs::read_dir(directory.path()).unwrap().flatten());
     let largest = files.max_by_key(|file| file.metadata().unwrap().len()).expect("a file");
     // A directory instead of the data file makes reads fail, as a bad sector would.
     fs::remove_file(largest.path()).unwrap();

@@ -341,13 +341,13 @@ fn classes_and_seals_outlive_their_node() {
 fn a_planned_switch_leaves_no_recording_without_a_seal() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
-    let folder = directory_of("recordings", &active.mnt());
+    let directory = directory_of("recordings", &active.mnt());
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     let calls: Vec<(String, Vec<u8>)> = (0..40_u8)
         .map(|call| (format!("{call}.wav"), vec![call; 2 << 20]))
         .collect();
     let open = calls.iter().map(|(name, bytes)| {
-        let mut file = File::create(folder.join(name)).unwrap();
+        let mut file = File::create(directory.join(name)).unwrap();
         file.write_all(bytes).unwrap();
         file
     });
@@ -371,14 +371,14 @@ fn closing_goes_by_the_class_that_the_file_has_by_then() {
     let disks = Disks::ext4([900; 3]);
     let lab = lab(disks.options().set("mount.request_deadline_ms", 20_000));
     let active = ready(&lab);
-    let folder = directory_of("default", &active.mnt());
+    let directory = directory_of("default", &active.mnt());
     let open = |name: &str, read| {
         let mut how = OpenOptions::new();
-        let file = how.create(true).write(true).read(read).open(folder.join(name));
+        let file = how.create(true).write(true).read(read).open(directory.join(name));
         file.unwrap()
     };
     let (both, written) = (open("both", true), open("written", false));
-    let (said, good) = classes(&lab, &active, &["set", "prompts", "--all", folder.to_str().unwrap()]);
+    let (said, good) = classes(&lab, &active, &["set", "prompts", "--all", directory.to_str().unwrap()]);
     assert!(good, "{said}");
     let standbys: Vec<_> = lab.others(active.name()).into_iter().cloned().collect();
     let frozen = [0, 1].map(|at| disks.of(standbys[at].name()).freeze());
@@ -404,8 +404,8 @@ fn closing_goes_by_the_class_that_the_file_has_by_then() {
 fn what_was_not_closed_after_writing_has_no_seal_and_a_renamed_directory_keeps_its_class() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
-    let folder = directory_of("recordings", &active.mnt());
-    let call = folder.join("call.wav");
+    let directory = directory_of("recordings", &active.mnt());
+    let call = directory.join("call.wav");
     fs::write(&call, [7; 5000]).unwrap();
     assert_sealed(&call, &[7; 5000]);
     let name = std::ffi::CString::new(call.to_str().unwrap()).unwrap();

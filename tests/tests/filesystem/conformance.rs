@@ -33,10 +33,10 @@ const WITHOUT_HOLES: &[&str] = &[
     "space_taken: what was written into it:",
 ];
 
-fn calls(folder: PathBuf) -> Vec<String> {
+fn calls(directory: PathBuf) -> Vec<String> {
     let done = start(move || {
         let mut command = Command::new("python3");
-        run_ok(command.args(["-c", CALLS]).arg(folder), seconds(600))
+        run_ok(command.args(["-c", CALLS]).arg(directory), seconds(600))
     });
     let said = done.within(seconds(610)).expect("the calls end");
     let said = said.unwrap_or_else(|error| panic!("{error:#}"));
@@ -44,13 +44,13 @@ fn calls(folder: PathBuf) -> Vec<String> {
 }
 
 fn fresh(inside: &Path) -> tempfile::TempDir {
-    let folder = tempfile::Builder::new()
+    let directory = tempfile::Builder::new()
         .prefix("conformance-")
         .tempdir_in(inside)
         .unwrap();
     // The script also makes calls as other users, who must be able to enter the directory.
-    std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
-    folder
+    std::fs::set_permissions(directory.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+    directory
 }
 
 #[test]

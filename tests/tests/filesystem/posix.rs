@@ -85,11 +85,11 @@ fn run_and_fail_over(cases: &[Case]) {
     let active = ready(&lab);
     let mut failed = Vec::new();
     for (at, (name, case)) in cases.iter().copied().enumerate() {
-        let folder = active.mnt().join(format!("case-{at:02}"));
+        let directory = active.mnt().join(format!("case-{at:02}"));
         let outcome = start(move || {
             catch_unwind(AssertUnwindSafe(|| {
-                fs::create_dir(&folder).unwrap();
-                case(&folder);
+                fs::create_dir(&directory).unwrap();
+                case(&directory);
             }))
         });
         match outcome.within(LONG) {
@@ -151,20 +151,20 @@ fn drop_caches() {
     fs::write("/proc/sys/vm/drop_caches", "3").unwrap();
 }
 
-fn shell(folder: &Path, script: &str) -> String {
+fn shell(directory: &Path, script: &str) -> String {
     let mut command = Command::new("sh");
-    command.args(["-euc", script]).current_dir(folder);
-    command.env("HOME", folder).env("GIT_CONFIG_NOSYSTEM", "1");
+    command.args(["-euc", script]).current_dir(directory);
+    command.env("HOME", directory).env("GIT_CONFIG_NOSYSTEM", "1");
     run_ok(&mut command, seconds(80)).unwrap_or_else(|error| panic!("{error:#}"))
 }
 
-fn open_flags(folder: &Path) {
-    let path = folder.join("file");
+fn open_flags(directory: &Path) {
+    let path = directory.join("file");
     let new = || OpenOptions::new().write(true).create_new(true).open(&path);
     new().unwrap().write_all(b"content").unwrap();
     assert_eq!(errno(new()), libc::EEXIST);
-    assert_eq!(errno(File::open(folder.join("none"))), libc::ENOENT);
-    assert_eq!(errno(OpenOptions::new().write(true).open(folder)), libc::EISDIR);
+    assert_eq!(errno(File::open(directory.join("none"))), libc::ENOENT);
+    assert_eq!(errno(OpenOptions::new().write(true).open(directory)), libc::EISDIR);
     assert_eq!(
         errno(
             OpenOptions::new()
@@ -174,11 +174,11 @@ fn open_flags(folder: &Path) {
         ),
         libc::ENOTDIR
     );
-    symlink("file", folder.join("link")).unwrap();
+    symlink("file", directory.join("link")).unwrap();
     let no_follow = OpenOptions::new()
         .read(true)
         .custom_flags(libc::O_NOFOLLOW)
-        .open(folder.join("link"));
+        .open(directory.join("link"));
     assert_eq!(errno(no_follow), libc::ELOOP);
     drop(OpenOptions::new().write(true).truncate(true).open(&path).unwrap());
     assert_eq!(fs::metadata(&path).unwrap().len(), 0);
@@ -192,24 +192,24 @@ fn open_flags(folder: &Path) {
         .create(true)
         .truncate(true)
         .mode(0o640)
-        .open(folder.join("mode"))
+        .open(directory.join("mode"))
         .unwrap();
     assert_eq!(mode.metadata().unwrap().mode() & 0o7777, 0o640);
 }
 
-fn appending(folder: &Path) {
+fn appending(directory: &Path) {
     let script = r#"for who in one two three; do
         (i=0; while [ $i -lt 200 ]; do echo "$who $i"; i=$((i+1)); done >> log) & done; wait"#;
-    shell(folder, script);
-    let text = fs::read_to_string(folder.join("log")).unwrap();
+    shell(directory, script);
+    let text = fs::read_to_string(directory.join("log")).unwrap();
     for who in ["one", "two", "three"] {
         let lines: Vec<_> = text.lines().filter_map(|line| line.strip_prefix(who)).collect();
         assert_eq!(lines, (0..200).map(|at| format!(" {at}")).collect::<Vec<_>>());
     }
 }
 
-fn direct_io(folder: &Path) {
-    let path = folder.join("file");
+fn direct_io(directory: &Path) {
+    let path = directory.join("file");
     fs::write(&path, [1; 8192]).unwrap();
     let direct = options()
         .truncate(false)
@@ -226,9 +226,9 @@ fn direct_io(folder: &Path) {
     assert_eq!(block, [1; 4096]);
 }
 
-fn shared_mapping(folder: &Path) {
+fn shared_mapping(directory: &Path) {
     for (name, flags) in [("cached", 0), ("direct", libc::O_DIRECT)] {
-        let path = folder.join(name);
+        let path = directory.join(name);
         fs::write(&path, [0; 12288]).unwrap();
         let file = options().truncate(false).custom_flags(flags).open(&path).unwrap();
         // SAFETY: the kernel chooses the address of this new 12 KiB mapping. All accesses are in bounds and precede
@@ -250,12 +250,12 @@ fn shared_mapping(folder: &Path) {
 
 /// Several threads share a file of records that cross page and block boundaries. Each thread changes its own records
 /// with `write` or through a mapping, and syncs in between. It must read back what it last wrote, by either method.
-fn shared_by_many(folder: &Path) {
+fn shared_by_many(directory: &Path) {
     const WRITERS: usize = 6;
     const RECORD: usize = 700;
     const RECORDS: usize = 600;
     const LENGTH: usize = RECORD * RECORDS;
-    let path = folder.join("file");
+    let path = directory.join("file");
     fs::write(&path, vec![0; LENGTH]).unwrap();
     let write = |writer: usize| {
         let mut random = StdRng::seed_from_u64(writer as u64);
@@ -307,8 +307,8 @@ fn shared_by_many(folder: &Path) {
     }
 }
 
-fn truncating(folder: &Path) {
-    let path = folder.join("file");
+fn truncating(directory: &Path) {
+    let path = directory.join("file");
     fs::write(&path, [7; 10_000]).unwrap();
     let file = open(&path);
     file.set_len(5000).unwrap();
@@ -322,8 +322,8 @@ fn truncating(folder: &Path) {
     assert_eq!(fs::read(&path).unwrap(), [7; 3]);
 }
 
-fn renaming(folder: &Path) {
-    let path = |name: &str| folder.join(name);
+fn renaming(directory: &Path) {
+    let path = |name: &str| directory.join(name);
     let rename =
         |from: &str, to: &str, flags| renameat_with(CWD, path(from), CWD, path(to), flags).map_err(io::Error::from);
     fs::write(path("a"), "a").unwrap();
@@ -354,8 +354,8 @@ fn renaming(folder: &Path) {
     assert!(path("moved/inner").is_dir() && !path("dir").exists());
 }
 
-fn links(folder: &Path) {
-    let path = |name: &str| folder.join(name);
+fn links(directory: &Path) {
+    let path = |name: &str| directory.join(name);
     fs::write(path("one"), "content").unwrap();
     fs::hard_link(path("one"), path("two")).unwrap();
     assert_eq!(fs::metadata(path("one")).unwrap().nlink(), 2);
@@ -371,16 +371,16 @@ fn links(folder: &Path) {
         ),
         (b"content".to_vec(), 1)
     );
-    assert_eq!(errno(fs::hard_link(folder, path("folder"))), libc::EPERM);
+    assert_eq!(errno(fs::hard_link(directory, path("folder"))), libc::EPERM);
     let target = "x".repeat(4000);
     symlink(&target, path("long")).unwrap();
     assert_eq!(fs::read_link(path("long")).unwrap(), Path::new(&target));
     fs::create_dir(path("dir")).unwrap();
-    assert_eq!(fs::metadata(folder).unwrap().nlink(), 3);
+    assert_eq!(fs::metadata(directory).unwrap().nlink(), 3);
 }
 
-fn unlinked_but_open(folder: &Path) {
-    let path = folder.join("gone");
+fn unlinked_but_open(directory: &Path) {
+    let path = directory.join("gone");
     let file = open(&path);
     file.write_all_at(b"before", 0).unwrap();
     fs::remove_file(&path).unwrap();
@@ -396,13 +396,13 @@ fn unlinked_but_open(folder: &Path) {
     assert_eq!(&all, b"beforeafter");
 }
 
-fn big_directory(folder: &Path) {
+fn big_directory(directory: &Path) {
     const COUNT: usize = 1500;
     for number in 0..COUNT {
-        File::create(folder.join(format!("a-rather-long-name-of-a-file-{number:05}"))).unwrap();
+        File::create(directory.join(format!("a-rather-long-name-of-a-file-{number:05}"))).unwrap();
     }
     let names = || -> BTreeSet<_> {
-        fs::read_dir(folder)
+        fs::read_dir(directory)
             .unwrap()
             .map(|entry| entry.unwrap().file_name())
             .collect()
@@ -410,7 +410,7 @@ fn big_directory(folder: &Path) {
     assert_eq!(names().len(), COUNT);
     // Removing entries during `readdir` must not make it skip any of the remaining ones.
     let mut seen = 0;
-    for (at, entry) in fs::read_dir(folder).unwrap().enumerate() {
+    for (at, entry) in fs::read_dir(directory).unwrap().enumerate() {
         let entry = entry.unwrap();
         assert!(entry.metadata().unwrap().is_file());
         seen += 1;
@@ -434,19 +434,19 @@ fn names_from(dir: &File, cookie: u64) -> Vec<(Vec<u8>, u64)> {
     found
 }
 
-fn hundred_thousand_names(folder: &Path) {
+fn hundred_thousand_names(directory: &Path) {
     const NAMES: usize = 100_000;
-    setxattr(folder, "holdfast.class", b"database", XattrFlags::empty()).unwrap();
+    setxattr(directory, "holdfast.class", b"database", XattrFlags::empty()).unwrap();
     thread::scope(|scope| {
         for quarter in 0..4 {
             scope.spawn(move || {
                 for number in (quarter..NAMES).step_by(4) {
-                    File::create(folder.join(format!("name-{number}"))).unwrap();
+                    File::create(directory.join(format!("name-{number}"))).unwrap();
                 }
             });
         }
     });
-    let dir = File::open(folder).unwrap();
+    let dir = File::open(directory).unwrap();
     let all = names_from(&dir, 0);
     let different: BTreeSet<_> = all.iter().map(|(name, _)| name).collect();
     assert_eq!((all.len(), different.len()), (NAMES + 2, NAMES + 2));
@@ -456,7 +456,7 @@ fn hundred_thousand_names(folder: &Path) {
     assert_eq!(names_from(&dir, cookie), behind);
     let gone: BTreeSet<_> = before[100..600].iter().chain(&behind[100..600]).collect();
     for (name, _) in &gone {
-        fs::remove_file(folder.join(<OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(name))).unwrap();
+        fs::remove_file(directory.join(<OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(name))).unwrap();
     }
     let left = behind.iter().filter(|entry| !gone.contains(entry));
     assert_eq!(names_from(&dir, cookie), left.cloned().collect::<Vec<_>>());
@@ -464,8 +464,8 @@ fn hundred_thousand_names(folder: &Path) {
 }
 
 /// Operations that docs/internals/semantics.md lists as unsupported must be refused, without any partial effect.
-fn not_there(folder: &Path) {
-    let file = open(&folder.join("file"));
+fn not_there(directory: &Path) {
+    let file = open(&directory.join("file"));
     file.write_all_at(&[9; 16384], 0).unwrap();
     for how in [FallocateFlags::COLLAPSE_RANGE, FallocateFlags::INSERT_RANGE] {
         assert_eq!(
@@ -473,15 +473,20 @@ fn not_there(folder: &Path) {
             libc::EOPNOTSUPP
         );
     }
-    assert_eq!(fs::read(folder.join("file")).unwrap(), [9; 16384]);
+    assert_eq!(fs::read(directory.join("file")).unwrap(), [9; 16384]);
     // A file capability in the kernel's format: VFS_CAP_REVISION_2, with CAP_NET_BIND_SERVICE permitted.
     let value = [0, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    let capability = setxattr(folder.join("file"), "security.capability", &value, XattrFlags::empty());
+    let capability = setxattr(
+        directory.join("file"),
+        "security.capability",
+        &value,
+        XattrFlags::empty(),
+    );
     assert_eq!(errno(capability.map_err(io::Error::from)), libc::EOPNOTSUPP);
 }
 
 /// cp, rsync and tar preserve holes when they copy to and from the mount.
-fn sparse_copies(folder: &Path) {
+fn sparse_copies(directory: &Path) {
     let script = r#"aside=$(mktemp -d); trap 'rm -rf "$aside"' EXIT
         truncate -s 8M "$aside/from"; printf x | dd of="$aside/from" bs=1 seek=5000000 conv=notrunc status=none
         cp --sparse=auto "$aside/from" auto; cp --sparse=always "$aside/from" always; rsync -aS "$aside/from" rsync
@@ -490,9 +495,9 @@ fn sparse_copies(folder: &Path) {
         mkdir "$aside/out"; tar -Scf "$aside/out.tar" always; tar -C "$aside/out" -Sxf "$aside/out.tar"
         for copy in auto always rsync from "$aside/cp" "$aside/rsync" "$aside/out/always"; do cmp "$aside/from" "$copy"; done
         for copy in always "$aside/cp" "$aside/rsync" "$aside/out/always"; do [ "$(du -k "$copy" | cut -f1)" -lt 64 ]; done"#;
-    shell(folder, script);
+    shell(directory, script);
     for name in ["auto", "always", "rsync", "from"] {
-        let file = File::open(folder.join(name)).unwrap();
+        let file = File::open(directory.join(name)).unwrap();
         let data = seek(&file, SeekFrom::Data(0)).unwrap();
         let hole = seek(&file, SeekFrom::Hole(data)).unwrap();
         assert!(
@@ -502,8 +507,8 @@ fn sparse_copies(folder: &Path) {
     }
 }
 
-fn modes_and_owners(folder: &Path) {
-    let path = folder.join("file");
+fn modes_and_owners(directory: &Path) {
+    let path = directory.join("file");
     fs::write(&path, "x").unwrap();
     fs::set_permissions(&path, Permissions::from_mode(0o4751)).unwrap();
     chown(&path, Some(1234), Some(4321)).unwrap();
@@ -512,7 +517,7 @@ fn modes_and_owners(folder: &Path) {
     // A change of owner clears the set-user-ID bit.
     assert_eq!(found.mode() & 0o7777, 0o751);
     fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
-    fs::set_permissions(folder, Permissions::from_mode(0o755)).unwrap();
+    fs::set_permissions(directory, Permissions::from_mode(0o755)).unwrap();
     let as_nobody = |words: &[&str]| {
         let mut command = Command::new("setpriv");
         command
@@ -525,16 +530,16 @@ fn modes_and_owners(folder: &Path) {
     fs::set_permissions(&path, Permissions::from_mode(0o604)).unwrap();
     assert!(as_nobody(&["cat"]), "others are allowed in");
     assert!(!as_nobody(&["rm", "-f"]), "the folder isn't theirs");
-    fs::create_dir(folder.join("shared")).unwrap();
-    chown(folder.join("shared"), None, Some(77)).unwrap();
-    fs::set_permissions(folder.join("shared"), Permissions::from_mode(0o2775)).unwrap();
-    fs::write(folder.join("shared/file"), "").unwrap();
-    assert_eq!(fs::metadata(folder.join("shared/file")).unwrap().gid(), 77);
+    fs::create_dir(directory.join("shared")).unwrap();
+    chown(directory.join("shared"), None, Some(77)).unwrap();
+    fs::set_permissions(directory.join("shared"), Permissions::from_mode(0o2775)).unwrap();
+    fs::write(directory.join("shared/file"), "").unwrap();
+    assert_eq!(fs::metadata(directory.join("shared/file")).unwrap().gid(), 77);
 }
 
 /// Reading does not update the access time, and the mount honours neither set-id bits nor device nodes.
-fn reading(folder: &Path) {
-    let path = folder.join("file");
+fn reading(directory: &Path) {
+    let path = directory.join("file");
     fs::write(&path, "x").unwrap();
     let file = open(&path);
     let old = Timespec { tv_sec: 1, tv_nsec: 2 };
@@ -552,22 +557,22 @@ fn reading(folder: &Path) {
         errno(rustix::fs::ioctl_getflags(&file).map_err(io::Error::from)),
         libc::ENOTTY
     );
-    let shown = statvfs(folder).unwrap().f_flag;
+    let shown = statvfs(directory).unwrap().f_flag;
     assert!(
         shown.contains(StatVfsMountFlags::NOSUID | StatVfsMountFlags::NODEV),
         "{shown:?}"
     );
-    shell(folder, "mknod null c 1 3; ! cat null && ! cp file null");
+    shell(directory, "mknod null c 1 3; ! cat null && ! cp file null");
     // The set-group-ID bit is cleared when a user outside the file's group changes the ACL.
     shell(
-        folder,
+        directory,
         "touch list; chown 1234:4321 list; chmod 2755 list
          setpriv --reuid=1234 --regid=1234 --clear-groups setfacl -m u:5:r list; [ \"$(stat -c %a list)\" = 755 ]",
     );
 }
 
-fn times(folder: &Path) {
-    let path = folder.join("file");
+fn times(directory: &Path) {
+    let path = directory.join("file");
     fs::write(&path, "x").unwrap();
     let time = |tv_sec, tv_nsec| Timespec { tv_sec, tv_nsec };
     for (sec, nsec) in [(1_700_000_000, 123_456_789), (-5, 999_999_999), (1 << 33, 1)] {
@@ -591,8 +596,8 @@ fn times(folder: &Path) {
     assert!((after.ctime(), after.ctime_nsec()) > (before.ctime(), before.ctime_nsec()));
 }
 
-fn extended_attributes(folder: &Path) {
-    let path = folder.join("file");
+fn extended_attributes(directory: &Path) {
+    let path = directory.join("file");
     fs::write(&path, "x").unwrap();
     let get = |name: &str| {
         let mut value = vec![0; 70_000];
@@ -621,7 +626,7 @@ fn extended_attributes(folder: &Path) {
 }
 
 /// The same ACL commands must print the same output on the mount and on a local file system.
-fn access_control_lists(folder: &Path) {
+fn access_control_lists(directory: &Path) {
     let script = r#"
         umask 027; touch plain; mkdir dir; setfacl -m u:1000:rw,g:100:r plain; getfacl -n plain; stat -c %A plain
         chmod 604 plain; getfacl -n plain; chmod 660 plain; getfacl -n plain
@@ -639,7 +644,7 @@ fn access_control_lists(folder: &Path) {
     let local = tempfile::tempdir_in("/var/tmp").unwrap();
     // The script also runs commands as another user, who must be able to enter the directory.
     fs::set_permissions(local.path(), Permissions::from_mode(0o755)).unwrap();
-    let (here, there) = (shell(folder, script), shell(local.path(), script));
+    let (here, there) = (shell(directory, script), shell(local.path(), script));
     for (number, (here, there)) in here.lines().zip(there.lines()).enumerate() {
         assert_eq!(here, there, "line {number}");
     }
@@ -647,26 +652,26 @@ fn access_control_lists(folder: &Path) {
     assert!(here.lines().count() > 150, "{here}");
 }
 
-fn figures(folder: &Path) {
-    let found = statvfs(folder).unwrap();
+fn figures(directory: &Path) {
+    let found = statvfs(directory).unwrap();
     assert!(found.f_blocks > found.f_bfree && found.f_bavail > 0 && found.f_namemax == 255);
-    let path = folder.join("file");
+    let path = directory.join("file");
     fs::write(&path, [1; 10_000]).unwrap();
     assert!(fs::metadata(&path).unwrap().blocks() >= 20);
     // A file that is open for writing is reported without holes. That block count must not stay cached after the close.
-    let sparse = File::create(folder.join("sparse")).unwrap();
+    let sparse = File::create(directory.join("sparse")).unwrap();
     sparse.set_len(1 << 20).unwrap();
-    let listed = fs::read_dir(folder)
+    let listed = fs::read_dir(directory)
         .unwrap()
         .map(|entry| entry.unwrap().metadata().unwrap());
     assert_eq!(listed.count(), 2);
     drop(sparse);
-    let shows = || Ok((fs::metadata(folder.join("sparse")).unwrap().blocks() < 100).then_some(()));
+    let shows = || Ok((fs::metadata(directory.join("sparse")).unwrap().blocks() < 100).then_some(()));
     wait_for("the hole to be shown", Duration::from_secs(5), shows).unwrap();
 }
 
-fn allocating(folder: &Path) {
-    let path = folder.join("file");
+fn allocating(directory: &Path) {
+    let path = directory.join("file");
     fs::write(&path, [9; 16384]).unwrap();
     let file = open(&path);
     let call = |flags, offset, len| fallocate(&file, flags, offset, len).map_err(io::Error::from);
@@ -681,8 +686,8 @@ fn allocating(folder: &Path) {
     assert_eq!(errno(call(FallocateFlags::COLLAPSE_RANGE, 0, 4096)), libc::EOPNOTSUPP);
 }
 
-fn holes(folder: &Path) {
-    let file = open(&folder.join("file"));
+fn holes(directory: &Path) {
+    let file = open(&directory.join("file"));
     file.write_all_at(&[1; 4096], 8192).unwrap();
     file.set_len(65536).unwrap();
     let seek = |to| seek(&file, to).map_err(io::Error::from);
@@ -693,29 +698,29 @@ fn holes(folder: &Path) {
     assert_eq!(errno(seek(SeekFrom::Data(12288))), libc::ENXIO);
 }
 
-fn syncing(folder: &Path) {
-    let file = open(&folder.join("file"));
+fn syncing(directory: &Path) {
+    let file = open(&directory.join("file"));
     file.write_all_at(b"content", 0).unwrap();
     file.sync_data().unwrap();
     file.sync_all().unwrap();
-    fs::rename(folder.join("file"), folder.join("renamed")).unwrap();
-    File::open(folder).unwrap().sync_all().unwrap();
+    fs::rename(directory.join("file"), directory.join("renamed")).unwrap();
+    File::open(directory).unwrap().sync_all().unwrap();
     rustix::fs::syncfs(&file).unwrap();
 }
 
-fn special_files(folder: &Path) {
+fn special_files(directory: &Path) {
     shell(
-        folder,
+        directory,
         "mkfifo pipe; (echo through > pipe) & read line < pipe; [ \"$line\" = through ]; wait",
     );
-    let socket = folder.join("socket");
+    let socket = directory.join("socket");
     let listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
     std::os::unix::net::UnixStream::connect(&socket).unwrap();
     drop(listener);
 }
 
-fn errors(folder: &Path) {
-    let path = |name: &str| folder.join(name);
+fn errors(directory: &Path) {
+    let path = |name: &str| directory.join(name);
     fs::create_dir_all(path("dir/inner")).unwrap();
     fs::write(path("file"), "").unwrap();
     assert_eq!(errno(fs::remove_dir(path("dir"))), libc::ENOTEMPTY);
@@ -727,16 +732,16 @@ fn errors(folder: &Path) {
     fs::write(path(&"n".repeat(255)), "").unwrap();
     assert_eq!(errno(open(&path("file")).set_len(i64::MAX as u64)), libc::EFBIG);
     let raw = <OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(b"not-\xFF-text");
-    fs::write(folder.join(raw), "named in bytes").unwrap();
+    fs::write(directory.join(raw), "named in bytes").unwrap();
     assert!(
-        fs::read_dir(folder)
+        fs::read_dir(directory)
             .unwrap()
             .any(|entry| entry.unwrap().file_name() == raw)
     );
 }
 
-fn locks(folder: &Path) {
-    let path = folder.join("file");
+fn locks(directory: &Path) {
+    let path = directory.join("file");
     let (one, other) = (open(&path), open(&path));
     let take = |file: &File, how| rustix::fs::flock(file, how).map_err(io::Error::from);
     take(&one, rustix::fs::FlockOperation::LockExclusive).unwrap();
@@ -748,34 +753,34 @@ fn locks(folder: &Path) {
     take(&other, rustix::fs::FlockOperation::NonBlockingLockExclusive).unwrap();
 }
 
-fn tar(folder: &Path) {
+fn tar(directory: &Path) {
     let script = r#"mkdir src; cp -a /etc/default /etc/init.d /etc/alternatives src/ 2>/dev/null || true
         mkdir src/deep; for i in $(seq 50); do head -c $((i * 997)) /bin/bash > src/deep/file-$i; done
         ln src/deep/file-1 src/deep/hard; ln -s ../none src/deep/dangling; truncate -s 1M src/deep/sparse
         tar -cf all.tar src; mkdir out; tar -xpf all.tar -C out --numeric-owner
         tar -df all.tar -C out; diff -r --no-dereference src out/src; tar -Sczf sparse.tgz src/deep/sparse; tar -tzf sparse.tgz >/dev/null"#;
-    shell(folder, script);
+    shell(directory, script);
 }
 
-fn git(folder: &Path) {
+fn git(directory: &Path) {
     let script = r#"git init -q src; cd src; git config user.email none@example.org; git config user.name none
         for i in $(seq 5); do mkdir -p d$i; for j in $(seq 20); do head -c $((i * j * 101)) /bin/bash > d$i/f$j; done; git add -A; git commit -qm $i; done
         git checkout -q -b other HEAD~2; echo x > d1/f1; git commit -qam other; git gc -q; cd ..
         git clone -q --no-hardlinks src dst; cd dst; git fsck --full --strict; git checkout -q other; [ -z "$(git status --porcelain)" ]
         cd ..; git clone -q src linked; cd linked; git fsck --full; git log --oneline | wc -l"#;
-    shell(folder, script);
+    shell(directory, script);
 }
 
-fn rsync(folder: &Path) {
+fn rsync(directory: &Path) {
     let script = r#"mkdir src; cp -a /etc/default /etc/init.d src/; rsync -aHAX src/ dst/; diff -r --no-dereference src dst
         head -c 300000 /bin/bash > src/large; rsync -a src/ dst/; printf middle | dd of=src/large bs=1 seek=150000 conv=notrunc status=none
         rsync -aI --inplace --no-whole-file src/ dst/; cmp src/large dst/large; rm -r src/init.d; rsync -a --delete src/ dst/; [ ! -e dst/init.d ]"#;
-    shell(folder, script);
+    shell(directory, script);
 }
 
 /// Imitates SQLite in WAL mode: shared mappings of one file, and a log that is repeatedly written and truncated.
-fn sqlite_like(folder: &Path) {
-    let shared = open(&folder.join("db-shm"));
+fn sqlite_like(directory: &Path) {
+    let shared = open(&directory.join("db-shm"));
     shared.set_len(32768).unwrap();
     // SAFETY: both are new 32 KiB mappings of the same file. All accesses are in bounds and precede `munmap`.
     unsafe {
@@ -787,7 +792,7 @@ fn sqlite_like(folder: &Path) {
         munmap(one, 32768).unwrap();
         munmap(other, 32768).unwrap();
     }
-    let log = open(&folder.join("db-wal"));
+    let log = open(&directory.join("db-wal"));
     for round in 0..3_u8 {
         for frame in 0..20 {
             log.write_all_at(&[round; 4120], frame * 4120).unwrap();
@@ -795,5 +800,5 @@ fn sqlite_like(folder: &Path) {
         log.sync_data().unwrap();
         log.set_len(0).unwrap();
     }
-    fs::remove_file(folder.join("db-wal")).unwrap();
+    fs::remove_file(directory.join("db-wal")).unwrap();
 }

@@ -32,12 +32,12 @@ fn outcome(course: &Course, figures: Result<Figures, impl std::fmt::Display>) ->
 
 #[test]
 fn a_local_file_system_does_what_the_model_says() {
-    let folder = tempfile::Builder::new()
+    let directory = tempfile::Builder::new()
         .prefix("holdfast-torture-")
         .tempdir_in("/var/tmp");
-    let folder = folder.unwrap();
+    let directory = directory.unwrap();
     let course = course(drawn(), 8);
-    let figures = outcome(&course, course.on_folder(folder.path()));
+    let figures = outcome(&course, course.on_directory(directory.path()));
     assert!(figures.operations > 10_000, "{figures:?}");
 }
 
@@ -51,9 +51,9 @@ fn each_class_does_what_the_model_says() {
     let active = ready(&lab);
     for class in classes::CLASSES {
         println!("class {class}");
-        let folder = classes::directory_of(class, &active.mnt());
+        let directory = classes::directory_of(class, &active.mnt());
         let course = course(drawn(), 6);
-        let figures = course.on_folder(&folder);
+        let figures = course.on_directory(&directory);
         if figures.is_err() {
             eprintln!("{}", lab.log_tails(25));
         }

@@ -54,10 +54,10 @@ fn a_byte_behind_a_hole_of_terabytes_is_compared() {
         file.metadata().map(|shown| Ino(shown.ino()))
     });
     let ino = written.within(PATIENCE).expect("writing ends").unwrap();
-    let folder = active.mnt();
+    let directory = active.mnt();
     let longest = start(move || {
         (0..3).try_for_each(|number| {
-            let file = File::create(folder.join(format!("longest-{number}")))?;
+            let file = File::create(directory.join(format!("longest-{number}")))?;
             file.set_len(holdfast_storage::types::MAX_FILE)
         })
     });
@@ -93,16 +93,16 @@ struct Load {
 }
 
 impl Load {
-    fn start(folder: &Path) -> Self {
+    fn start(directory: &Path) -> Self {
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let work: [Step; 4] = [overwrite, rename, cut, dress];
         let worker = |(number, step): (usize, Step)| {
-            let (stop, done, folder) = (stop.clone(), done.clone(), folder.join(number.to_string()));
+            let (stop, done, directory) = (stop.clone(), done.clone(), directory.join(number.to_string()));
             apart(move || {
-                fs::create_dir(&folder)?;
+                fs::create_dir(&directory)?;
                 let mut round = 0;
                 while !stop.load(Ordering::Relaxed) {
-                    step(&folder, round)?;
+                    step(&directory, round)?;
                     round += 1;
                     done.fetch_add(1, Ordering::Relaxed);
                 }
@@ -127,17 +127,17 @@ fn opened(path: PathBuf) -> io::Result<File> {
 }
 
 /// Overwrites a piece of a 64 MiB file at a pseudo-random offset.
-fn overwrite(folder: &Path, round: u64) -> io::Result<()> {
+fn overwrite(directory: &Path, round: u64) -> io::Result<()> {
     let at = round.wrapping_mul(0x9e37_79b9_7f4a_7c15) % (64 << 20);
     let len = 1 + (at % 40_000) as usize;
-    opened(folder.join("file"))?.write_all_at(&vec![round as u8; len], at)
+    opened(directory.join("file"))?.write_all_at(&vec![round as u8; len], at)
 }
 
 /// Creates a file, renames it over another one, and removes a third.
-fn rename(folder: &Path, round: u64) -> io::Result<()> {
-    let path = |number: u64| folder.join((number % 97).to_string());
-    fs::write(folder.join("new"), round.to_le_bytes())?;
-    fs::rename(folder.join("new"), path(round))?;
+fn rename(directory: &Path, round: u64) -> io::Result<()> {
+    let path = |number: u64| directory.join((number % 97).to_string());
+    fs::write(directory.join("new"), round.to_le_bytes())?;
+    fs::rename(directory.join("new"), path(round))?;
     fs::remove_file(path(round.wrapping_mul(31))).or_else(|error| match error.kind() {
         io::ErrorKind::NotFound => Ok(()),
         _ => Err(error),
@@ -145,15 +145,15 @@ fn rename(folder: &Path, round: u64) -> io::Result<()> {
 }
 
 /// Writes to a file and then sets its length, so that it keeps growing and shrinking.
-fn cut(folder: &Path, round: u64) -> io::Result<()> {
-    let file = opened(folder.join("file"))?;
+fn cut(directory: &Path, round: u64) -> io::Result<()> {
+    let file = opened(directory.join("file"))?;
     file.write_all_at(&[round as u8; 10_000], (round % 61) * 7_777)?;
     file.set_len((round % 53) * 9_001)
 }
 
 /// Changes the mode and an extended attribute of one of several files.
-fn dress(folder: &Path, round: u64) -> io::Result<()> {
-    let path = folder.join((round % 11).to_string());
+fn dress(directory: &Path, round: u64) -> io::Result<()> {
+    let path = directory.join((round % 11).to_string());
     let file = opened(path.clone())?;
     file.set_permissions(PermissionsExt::from_mode(0o600 + (round % 8) as u32))?;
     let value = round.to_le_bytes();

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::common::classes::{CLASSES, directory_of};
-use crate::common::disks::{Disk, command, folder, in_folder};
+use crate::common::disks::{Disk, command, directory, in_directory};
 use crate::common::replace::{replace, version, version_in};
 use crate::common::{Appender, PATIENCE, assert_records, assert_same, content, lab, ready, seconds, write};
 use anyhow::ensure;
@@ -22,24 +22,24 @@ struct Machine {
     // Fields are dropped in this order, so each file system is unmounted before the one that contains it.
     disks: Vec<Disk>,
     _ground: Disk,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Machine {
     fn make() -> Self {
-        let folder = folder();
+        let directory = directory();
         let mkfs = ["mkfs.xfs", "-q", "-m", "reflink=1"];
         let ground = Disk::make(
-            folder.path().join("ground.img"),
-            folder.path().join("ground"),
+            directory.path().join("ground.img"),
+            directory.path().join("ground"),
             4096,
             &mkfs,
         );
-        let disks = in_folder(folder.path(), ground.point(), [700; 3]);
+        let disks = in_directory(directory.path(), ground.point(), [700; 3]);
         Self {
             disks,
             _ground: ground,
-            folder,
+            directory,
         }
     }
 
@@ -69,7 +69,7 @@ impl Machine {
 #[test]
 fn what_was_synced_survives_a_power_cut_of_all_three() {
     let mut machine = Machine::make();
-    let store = machine.folder.path().join("{node}/store");
+    let store = machine.directory.path().join("{node}/store");
     let lab = lab(LabOptions::default().set("store.path", store.to_str().unwrap()));
     let active = ready(&lab);
     let path = |name: &str| active.mnt().join(name);

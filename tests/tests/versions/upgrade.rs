@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::options::find_binaries;
 use holdfast_tests::lab::state::State;
-use holdfast_tests::lab::{Lab, Node, temporary_folder};
+use holdfast_tests::lab::{Lab, Node, temporary_directory};
 use holdfast_tests::process::{ProcessId, run_ok};
 use rustix::process::Signal;
 
@@ -33,7 +33,7 @@ fn old_lab(binaries: &Path) -> Lab {
 
 /// `option` gets a file with this text.
 fn old_lab_with(binaries: &Path, option: &str, text: &str) -> Lab {
-    let dir = temporary_folder().unwrap();
+    let dir = temporary_directory().unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, text).unwrap();
     let mut command = Command::new(binaries.join("holdfast-lab"));

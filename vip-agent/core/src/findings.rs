@@ -8,7 +8,8 @@ use crate::clock::Now;
 use crate::lease::{Role, Standing};
 
 impl Core {
-    /// Returns everything that is wrong. `holdfast_health::status::agent_report::report_of` turns the list into a report.
+    /// Returns everything that is wrong. `holdfast_health::status::agent_report::report_of` turns the list into a
+    /// report.
     pub fn faults(&self, now: Now) -> Vec<Fault> {
         let stopping =
             (self.is_shutting_down).then(|| Fault::found(Finding::AgentStopping, "vip-agent is being stopped"));

@@ -61,7 +61,8 @@ pub struct Orders {
 }
 
 impl Orders {
-    /// Returns what `holdfast_health::placement::place` has decided for the PBX, which the daemon sends as these two flags.
+    /// Returns what `holdfast_health::placement::place` has decided for the PBX, which the daemon sends as these two
+    /// flags.
     pub(crate) fn intent(self) -> Intent {
         Intent::from_flags(self.stopped, self.maintenance)
     }

@@ -13,7 +13,7 @@ use socket2::{Domain, Socket, Type};
 use tokio::process::{Child, Command};
 
 struct Stage {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     daemon: Daemon,
     agent: Child,
 }
@@ -27,12 +27,13 @@ impl Drop for Stage {
                 let _ = kill_process(pid, Signal::KILL);
             }
         }
-        let cgroup = vip_agent::units_cgroup(&self.folder.path().join("daemon.sock")).expect("a cgroup v2 hierarchy");
+        let cgroup =
+            vip_agent::units_cgroup(&self.directory.path().join("daemon.sock")).expect("a cgroup v2 hierarchy");
         let begun = boot_ms();
         while cgroup.exists() && boot_ms() - begun < 2000 {
-            for folder in [cgroup.join("first"), cgroup.join("second"), cgroup.clone()] {
-                let _ = fs::write(folder.join("cgroup.kill"), "1");
-                let _ = fs::remove_dir(folder);
+            for directory in [cgroup.join("first"), cgroup.join("second"), cgroup.clone()] {
+                let _ = fs::write(directory.join("cgroup.kill"), "1");
+                let _ = fs::remove_dir(directory);
             }
             std::thread::yield_now();
         }
@@ -41,15 +42,19 @@ impl Drop for Stage {
 
 impl Stage {
     async fn set() -> Self {
-        let (folder, config) = stage_folder();
-        Self::set_with(folder, &config).await
+        let (directory, config) = stage_directory();
+        Self::set_with(directory, &config).await
     }
 
-    async fn set_with(folder: tempfile::TempDir, config: &Config) -> Self {
-        let daemon = Daemon::start(&folder.path().join("daemon.sock"));
+    async fn set_with(directory: tempfile::TempDir, config: &Config) -> Self {
+        let daemon = Daemon::start(&directory.path().join("daemon.sock"));
         fs::write(&config.file, holdfast_config::render(config)).expect("written");
         let agent = start_agent(&config.file);
-        let stage = Self { folder, daemon, agent };
+        let stage = Self {
+            directory,
+            daemon,
+            agent,
+        };
         stage
             .until("the agent reports as a standby", 3000, |report| report.eligible)
             .await;
@@ -96,7 +101,7 @@ impl Stage {
     }
 
     fn unit(&self, name: &str) -> Option<Pid> {
-        pid_of(self.folder.path(), name).filter(|pid| runs(*pid))
+        pid_of(self.directory.path(), name).filter(|pid| runs(*pid))
     }
 
     fn agent_pid(&self) -> Pid {
@@ -105,16 +110,16 @@ impl Stage {
 
     /// What the units noted of their own beginnings and ends.
     fn story(&self) -> String {
-        fs::read_to_string(self.folder.path().join("story"))
+        fs::read_to_string(self.directory.path().join("story"))
             .unwrap_or_default()
             .replace('\n', " ")
     }
 }
 
-fn stage_folder() -> (tempfile::TempDir, Config) {
-    let folder = tempfile::tempdir().expect("a folder");
-    let config = config(folder.path());
-    (folder, config)
+fn stage_directory() -> (tempfile::TempDir, Config) {
+    let directory = tempfile::tempdir().expect("a folder");
+    let config = config(directory.path());
+    (directory, config)
 }
 
 fn start_agent(config: &Path) -> Child {
@@ -127,9 +132,9 @@ fn start_agent(config: &Path) -> Child {
         .expect("the agent starts")
 }
 
-fn config(folder: &Path) -> Config {
+fn config(directory: &Path) -> Config {
     let node = |name: &str, last: u8| Node::new(name, format!("10.99.0.{last}").parse().expect("an address"));
-    let file = |name: &str| folder.join(name);
+    let file = |name: &str| directory.join(name);
     let tls = Tls {
         ca: file("ca.pem"),
         cert: file("node.pem"),
@@ -167,18 +172,18 @@ fn config(folder: &Path) -> Config {
         socket: file("daemon.sock"),
         // The first stays in the foreground, the second leaves its start command behind, in a session of its own.
         units: vec![
-            script(folder, "first", "$run"),
-            script(folder, "second", "setsid sh -c \"$run\" & sleep 0.1"),
+            script(directory, "first", "$run"),
+            script(directory, "second", "setsid sh -c \"$run\" & sleep 0.1"),
         ],
     }
 }
 
 /// A unit whose process notes its id, its start and its polite stop.
-fn script(folder: &Path, name: &str, start: &str) -> Unit {
-    let folder = folder.display();
+fn script(directory: &Path, name: &str, start: &str) -> Unit {
+    let directory = directory.display();
     let run = format!(
-        "echo $$ >{folder}/{name}.pid; echo start-{name} >>{folder}/story; echo hello from {name}; \
-         trap 'echo stop-{name} >>{folder}/story; exit 0' TERM; while true; do sleep 0.05; done"
+        "echo $$ >{directory}/{name}.pid; echo start-{name} >>{directory}/story; echo hello from {name}; \
+         trap 'echo stop-{name} >>{directory}/story; exit 0' TERM; while true; do sleep 0.05; done"
     );
     let start = start
         .replace("\"$run\"", &format!("\"{}\"", run.replace('$', "\\$")))
@@ -186,8 +191,8 @@ fn script(folder: &Path, name: &str, start: &str) -> Unit {
     let shell = |text: String| ["/bin/sh", "-c", &text].map(str::to_owned).to_vec();
     let control = UnitControl::Command {
         start: shell(start),
-        stop: shell(format!("kill $(cat {folder}/{name}.pid)")),
-        status: shell(format!("kill -0 $(cat {folder}/{name}.pid)")),
+        stop: shell(format!("kill $(cat {directory}/{name}.pid)")),
+        status: shell(format!("kill -0 $(cat {directory}/{name}.pid)")),
         kill: Vec::new(),
         revive: Vec::new(),
     };
@@ -196,8 +201,8 @@ fn script(folder: &Path, name: &str, start: &str) -> Unit {
     unit
 }
 
-fn pid_of(folder: &Path, name: &str) -> Option<Pid> {
-    let text = fs::read_to_string(folder.join(format!("{name}.pid"))).ok()?;
+fn pid_of(directory: &Path, name: &str) -> Option<Pid> {
+    let text = fs::read_to_string(directory.join(format!("{name}.pid"))).ok()?;
     Pid::from_raw(text.trim().parse().ok()?)
 }
 
@@ -297,7 +302,7 @@ fn an_agent_that_died_adopts_what_it_left_and_one_that_is_stopped_leaves_nothing
         let mut stage = Stage::set_active().await;
         let units = (stage.unit("first"), stage.unit("second"));
         stage.agent.kill().await.expect("killed");
-        stage.agent = start_agent(&stage.folder.path().join("holdfast.toml"));
+        stage.agent = start_agent(&stage.directory.path().join("holdfast.toml"));
         let pid = u64::from(stage.agent.id().expect("running"));
         let adopted = |report: &AgentReport| report.pid == pid && report.vip_held && report.units_healthy_unix_ms > 0;
         stage.until("adopted", 3000, adopted).await;
@@ -417,8 +422,8 @@ impl FakeWatchdog {
 }
 
 /// What `status` says of it never ends, whatever is killed.
-fn immortal(folder: &Path) -> Unit {
-    let mut unit = script(folder, "first", "$run");
+fn immortal(directory: &Path) -> Unit {
+    let mut unit = script(directory, "first", "$run");
     if let UnitControl::Command { status, .. } = &mut unit.control {
         *status = vec!["/bin/true".to_owned()];
     }
@@ -428,13 +433,13 @@ fn immortal(folder: &Path) -> Unit {
 #[test]
 fn the_watchdog_is_fed_until_a_pbx_outlives_its_role_and_can_not_be_killed() {
     in_namespace(|| async {
-        let (folder, mut config) = stage_folder();
-        let mut watchdog = FakeWatchdog::make(&folder.path().join("watchdog"));
+        let (directory, mut config) = stage_directory();
+        let mut watchdog = FakeWatchdog::make(&directory.path().join("watchdog"));
         config.watchdog = Some(holdfast_config::Watchdog::new(
-            folder.path().join("watchdog").to_str().expect("a path in UTF-8"),
+            directory.path().join("watchdog").to_str().expect("a path in UTF-8"),
         ));
         config.units.truncate(1);
-        let mut stage = Stage::set_with(folder, &config).await;
+        let mut stage = Stage::set_with(directory, &config).await;
         stage.activate(7).await;
         sleep(2500).await;
         let fed = watchdog.written();
@@ -452,7 +457,7 @@ fn the_watchdog_is_fed_until_a_pbx_outlives_its_role_and_can_not_be_killed() {
         stage.agent.wait().await.expect("waited for");
         assert_eq!(watchdog.written().last(), Some(&b'V'));
 
-        config.units = vec![immortal(stage.folder.path())];
+        config.units = vec![immortal(stage.directory.path())];
         fs::write(&config.file, holdfast_config::render(&config)).expect("written");
         stage.daemon.say(Role::Standby, 8);
         stage.agent = start_agent(&config.file);
@@ -475,9 +480,9 @@ fn the_watchdog_is_fed_until_a_pbx_outlives_its_role_and_can_not_be_killed() {
 #[test]
 fn a_watchdog_that_is_not_there_is_said() {
     in_namespace(|| async {
-        let (folder, mut config) = stage_folder();
+        let (directory, mut config) = stage_directory();
         config.watchdog = Some(holdfast_config::Watchdog::new("/dev/no-such-watchdog"));
-        let stage = Stage::set_with(folder, &config).await;
+        let stage = Stage::set_with(directory, &config).await;
         let report = stage
             .until("an alarm", 3000, |report| {
                 alarm(report, "watchdog-unavailable").is_some()
@@ -523,12 +528,12 @@ impl Host {
 }
 
 async fn stage_for(vip: &str, prefix: u8) -> Stage {
-    let (folder, mut config) = stage_folder();
+    let (directory, mut config) = stage_directory();
     config.vip = Some(Vip {
         interface: Some("v0".to_owned()),
         ..Vip::new(vip.parse().expect("an address"), prefix)
     });
-    Stage::set_with(folder, &config).await
+    Stage::set_with(directory, &config).await
 }
 
 /// The host announces nothing, so only a probe finds it.
@@ -588,14 +593,14 @@ fn programs_that_cannot_be_read_do_not_delay_fencing() {
     const F_SETSIG: i32 = 10;
 
     in_namespace(|| async {
-        let (folder, mut config) = stage_folder();
-        let probe = folder.path().join("probe");
+        let (directory, mut config) = stage_directory();
+        let probe = directory.path().join("probe");
         let copied = Command::new("cp").arg("/bin/true").arg(&probe).status().await;
         assert!(copied.expect("cp runs").success());
         for unit in &mut config.units {
             unit.health = Some(holdfast_config::Health::Command(vec![probe.display().to_string()]));
         }
-        let stage = Stage::set_with(folder, &config).await;
+        let stage = Stage::set_with(directory, &config).await;
         stage.activate(7).await;
         let file = fs::File::open(&probe).expect("opened");
         // SAFETY: both requests take an integer. SIGURG is ignored by default.
@@ -621,8 +626,8 @@ fn programs_that_cannot_be_read_do_not_delay_fencing() {
 #[test]
 fn a_new_revision_from_the_daemon_reloads_the_units_and_is_reported_back() {
     in_namespace(|| async {
-        let (folder, mut config) = stage_folder();
-        let stage = Stage::set_with(folder, &config).await;
+        let (directory, mut config) = stage_directory();
+        let stage = Stage::set_with(directory, &config).await;
         stage.activate(7).await;
         let reload = async |revision, config: &Config| {
             fs::write(&config.file, holdfast_config::render(config)).expect("written");

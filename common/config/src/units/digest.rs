@@ -4,8 +4,8 @@ use crate::{Unit, UnitControl};
 
 /// Returns a hash of every setting of every unit. Comments and layout do not affect it.
 ///
-/// The daemon uses it to check that `vip-agent` has loaded the units that are now in this node's file. During an upgrade,
-/// the two may be of different releases, so a change to the fields of `Unit` raises a false `config-pending`.
+/// The daemon uses it to check that `vip-agent` has loaded the units that are now in this node's file. During an
+/// upgrade, the two may be of different releases, so a change to the fields of `Unit` raises a false `config-pending`.
 pub fn units_fingerprint(units: &[Unit]) -> String {
     let units = Vec::from_iter(units.iter().map(Unit::as_written));
     blake3::hash(format!("{units:?}").as_bytes()).to_hex()[..16].to_owned()

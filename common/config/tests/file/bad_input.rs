@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use crate::folder::{Folder, GOOD, params};
+use crate::directory::{Directory, GOOD, params};
 use holdfast_config::load;
 use holdfast_config::tls_files::first_end;
 use rcgen::KeyPair;
 
 /// Loads the configuration, which must fail, and returns the error message including its source.
-fn refusal(folder: &Folder) -> String {
-    let error = load(&folder.config()).expect_err("must be refused");
+fn refusal(directory: &Directory) -> String {
+    let error = load(&directory.config()).expect_err("must be refused");
     match std::error::Error::source(&error) {
         Some(source) => format!("{error}: {source}"),
         None => error.to_string(),
@@ -25,36 +25,39 @@ fn has(message: &str, parts: &[&str]) {
 /// Replaces one piece of the good file and checks that the message names the line, the key and these words.
 fn refuses(piece: &str, instead: &str, line: usize, key: &str, words: &[&str]) {
     assert_eq!(GOOD.matches(piece).count(), 1, "{piece:?} must be in the file once");
-    let folder = Folder::good();
-    folder.write(&GOOD.replace(piece, instead));
-    let message = refusal(&folder);
-    has(&message, &[&format!("{}:{line}: {key}: ", folder.config().display())]);
+    let directory = Directory::good();
+    directory.write(&GOOD.replace(piece, instead));
+    let message = refusal(&directory);
+    has(
+        &message,
+        &[&format!("{}:{line}: {key}: ", directory.config().display())],
+    );
     has(&message, words);
 }
 
-fn tls_refused(spoil: impl FnOnce(&Folder), line: usize, key: &str, words: &[&str]) {
-    let folder = Folder::good();
-    spoil(&folder);
-    let message = refusal(&folder);
+fn tls_refused(spoil: impl FnOnce(&Directory), line: usize, key: &str, words: &[&str]) {
+    let directory = Directory::good();
+    spoil(&directory);
+    let message = refusal(&directory);
     has(&message, &[&format!("holdfast.toml:{line}: {key}: ")]);
     has(&message, words);
 }
 
 #[test]
 fn the_good_file_is_good() {
-    let folder = Folder::good();
-    let config = load(&folder.config()).unwrap();
+    let directory = Directory::good();
+    let config = load(&directory.config()).unwrap();
     assert_eq!(config.this, 0);
     assert_eq!(config.units.len(), 2);
-    assert_eq!(config.tls.key, folder.path("node.key"));
+    assert_eq!(config.tls.key, directory.path("node.key"));
 }
 
 #[test]
 fn no_file() {
-    let folder = Folder::good();
-    fs::remove_file(folder.config()).unwrap();
+    let directory = Directory::good();
+    fs::remove_file(directory.config()).unwrap();
     has(
-        &refusal(&folder),
+        &refusal(&directory),
         &["holdfast.toml", "cannot read", "holdfast init", "No such file"],
     );
 }
@@ -528,7 +531,7 @@ fn units_that_cannot_be() {
 
 #[test]
 fn files_that_are_missing_or_no_certificates() {
-    let remove = |name: &'static str| move |folder: &Folder| fs::remove_file(folder.path(name)).unwrap();
+    let remove = |name: &'static str| move |directory: &Directory| fs::remove_file(directory.path(name)).unwrap();
     tls_refused(
         remove("ca.pem"),
         21,
@@ -547,7 +550,7 @@ fn files_that_are_missing_or_no_certificates() {
         "tls.key",
         &["node.key cannot be read", "holdfast init"],
     );
-    let garbage = |name: &'static str| move |folder: &Folder| fs::write(folder.path(name), "garbage").unwrap();
+    let garbage = |name: &'static str| move |directory: &Directory| fs::write(directory.path(name), "garbage").unwrap();
     tls_refused(garbage("ca.pem"), 21, "tls.ca", &["expected a certificate in PEM form"]);
     tls_refused(
         garbage("node.pem"),
@@ -560,59 +563,59 @@ fn files_that_are_missing_or_no_certificates() {
 
 #[test]
 fn of_all_certificates_the_first_to_run_out_is_named() {
-    let folder = Folder::good();
-    folder.certify(&params("n1", -1, 20));
-    let config = load(&folder.config()).unwrap();
+    let directory = Directory::good();
+    directory.certify(&params("n1", -1, 20));
+    let config = load(&directory.config()).unwrap();
     let end = first_end(&config.tls).unwrap();
-    assert_eq!(end.file, folder.path("node.pem"));
+    assert_eq!(end.file, directory.path("node.pem"));
     let in_days = (end.unix_s - i64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_secs()).unwrap()) / 86_400;
     assert!((19..=20).contains(&in_days), "{end:?}");
     // While a CA is replaced, its file holds the old one and the new one.
-    let old = Folder::good();
-    let both = fs::read_to_string(folder.path("ca.pem")).unwrap() + &fs::read_to_string(old.path("ca.pem")).unwrap();
-    fs::write(folder.path("ca.pem"), both).unwrap();
-    assert_eq!(first_end(&load(&folder.config()).unwrap().tls), Some(end));
+    let old = Directory::good();
+    let both = fs::read_to_string(directory.path("ca.pem")).unwrap() + &fs::read_to_string(old.path("ca.pem")).unwrap();
+    fs::write(directory.path("ca.pem"), both).unwrap();
+    assert_eq!(first_end(&load(&directory.config()).unwrap().tls), Some(end));
 }
 
 #[test]
 fn certificates_out_of_their_time() {
-    let expired = |folder: &Folder| folder.certify(&params("n1", -10, -1));
+    let expired = |directory: &Directory| directory.certify(&params("n1", -10, -1));
     tls_refused(
         expired,
         22,
         "tls.cert",
         &["expired on 2", "holdfast node certify", "clock"],
     );
-    let folder = Folder::good();
+    let directory = Directory::good();
     for (from_days, to_days, is_accepted) in [(-10, -1, false), (1000, 2000, true)] {
-        folder.certify(&params("n1", from_days, to_days));
-        assert_eq!(load(&folder.config()).is_ok(), is_accepted);
-        let certificate = fs::read_to_string(folder.path("node.pem")).unwrap();
+        directory.certify(&params("n1", from_days, to_days));
+        assert_eq!(load(&directory.config()).is_ok(), is_accepted);
+        let certificate = fs::read_to_string(directory.path("node.pem")).unwrap();
         let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
-        let by_peers = holdfast_config::tls_files::refusal(&folder.path("ca.pem"), &certificate, "n1", now_ms);
+        let by_peers = holdfast_config::tls_files::refusal(&directory.path("ca.pem"), &certificate, "n1", now_ms);
         assert_eq!(by_peers.is_none(), is_accepted, "{by_peers:?}");
     }
 }
 
 #[test]
 fn certificates_of_somebody_else() {
-    let other = |folder: &Folder| folder.certify(&params("n2", -1, 10));
+    let other = |directory: &Directory| directory.certify(&params("n2", -1, 10));
     tls_refused(
         other,
         22,
         "tls.cert",
         &["certificate of \"n2, n2\"", "\"n1\" as its common name"],
     );
-    let two_names = |folder: &Folder| {
+    let two_names = |directory: &Directory| {
         let mut params = params("n1", -1, 10);
         params
             .subject_alt_names
             .push(rcgen::SanType::DnsName("n2".try_into().unwrap()));
-        folder.certify(&params);
+        directory.certify(&params);
     };
     tls_refused(two_names, 22, "tls.cert", &["n1, n1, n2", "only DNS name"]);
     tls_refused(
-        Folder::change_ca,
+        Directory::change_ca,
         22,
         "tls.cert",
         &["is not signed by the CA", "ca.pem", "holdfast init"],
@@ -623,14 +626,14 @@ fn certificates_of_somebody_else() {
 fn keys_that_others_can_read_or_that_do_not_fit() {
     for mode in [0o640, 0o604, 0o660] {
         tls_refused(
-            |folder| folder.key_mode(mode),
+            |directory| directory.key_mode(mode),
             23,
             "tls.key",
             &[&format!("mode {mode:04o}"), "chmod 600"],
         );
     }
-    let foreign = |folder: &Folder| {
-        fs::write(folder.path("node.key"), KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    let foreign = |directory: &Directory| {
+        fs::write(directory.path("node.key"), KeyPair::generate().unwrap().serialize_pem()).unwrap();
     };
     tls_refused(
         foreign,

@@ -7,11 +7,11 @@ use std::time::Duration;
 use holdfast_config::limits::{FILE_BYTES_MAX, FINDINGS_MAX, UNITS_MAX};
 use holdfast_config::{Review, Severity, load, text};
 
-use crate::folder::{Folder, GOOD};
+use crate::directory::{Directory, GOOD};
 
 fn findings(text: &str) -> Vec<String> {
-    let folder = Folder::good();
-    let review = Review::of_text(&folder.config(), text);
+    let directory = Directory::good();
+    let review = Review::of_text(&directory.config(), text);
     review.findings().iter().map(ToString::to_string).collect()
 }
 
@@ -53,7 +53,7 @@ fn each_mistake_is_reported_once_and_in_one_run() {
 
 #[test]
 fn no_value_of_any_key_gives_a_message_from_serde() {
-    let folder = Folder::good();
+    let directory = Directory::good();
     for key in holdfast_config::keys() {
         let (table, name) = key.rsplit_once('.').unwrap_or(("", &key));
         let header = match table {
@@ -72,7 +72,7 @@ fn no_value_of_any_key_gives_a_message_from_serde() {
             "1979-05-27",
             "99999999999999999999",
         ] {
-            let review = Review::of_text(&folder.config(), &format!("{header}\n{name} = {value}\n"));
+            let review = Review::of_text(&directory.config(), &format!("{header}\n{name} = {value}\n"));
             for finding in review.findings() {
                 let message = &finding.message;
                 let is_raw =
@@ -90,10 +90,10 @@ fn no_value_of_any_key_gives_a_message_from_serde() {
 
 #[test]
 fn durations_and_sizes_may_have_units() {
-    let folder = Folder::good();
+    let directory = Directory::good();
     let more = "grace_ms = \"2.5s\"\nforgetful_wait_ms = \"1m 30s\"\n[scrub]\nevery_h = \"2 days\"\n[store]\nlog_mib = \"2GiB\"";
-    folder.write(&GOOD.replace("tick_ms = 50", more));
-    let config = load(&folder.config()).unwrap();
+    directory.write(&GOOD.replace("tick_ms = 50", more));
+    let config = load(&directory.config()).unwrap();
     assert_eq!(config.timers.grace, Duration::from_millis(2500));
     assert_eq!(config.timers.forgetful_wait, Duration::from_secs(90));
     assert_eq!(
@@ -118,8 +118,8 @@ fn durations_and_sizes_may_have_units() {
 
 #[test]
 fn every_common_encoding_gives_the_same_configuration() {
-    let folder = Folder::good();
-    let expected = load(&folder.config()).unwrap();
+    let directory = Directory::good();
+    let expected = load(&directory.config()).unwrap();
     let encodings: [fn(&str) -> Vec<u8>; 4] = [
         |text| format!("\u{feff}{}", text.replace('\n', "\r\n")).into_bytes(),
         |text| {
@@ -136,19 +136,19 @@ fn every_common_encoding_gives_the_same_configuration() {
         },
         |text| [b"# B\xfcro M\xfcnchen\n", text.as_bytes()].concat(),
     ];
-    let files = ["holdfast.toml", "ca.pem", "node.pem", "node.key"].map(|name| folder.path(name));
+    let files = ["holdfast.toml", "ca.pem", "node.pem", "node.key"].map(|name| directory.path(name));
     let texts = files.each_ref().map(|file| fs::read_to_string(file).unwrap());
     for encode in encodings {
         for (file, text) in files.iter().zip(&texts) {
             fs::write(file, encode(text)).unwrap();
         }
-        assert_eq!(load(&folder.config()).unwrap(), expected);
+        assert_eq!(load(&directory.config()).unwrap(), expected);
     }
 }
 
 #[test]
 fn a_file_that_cannot_be_read_as_text_is_refused_with_the_cause() {
-    let folder = Folder::good();
+    let directory = Directory::good();
     let with = |more: &[u8]| [GOOD.as_bytes(), more].concat();
     for (bytes, cause) in [
         (
@@ -162,12 +162,12 @@ fn a_file_that_cannot_be_read_as_text_is_refused_with_the_cause() {
         ),
         (GOOD.replace('\n', "\r").into_bytes(), "only carriage returns"),
     ] {
-        fs::write(folder.config(), &bytes).unwrap();
-        let refused = load(&folder.config()).unwrap_err().to_string();
+        fs::write(directory.config(), &bytes).unwrap();
+        let refused = load(&directory.config()).unwrap_err().to_string();
         assert!(refused.contains(cause), "{refused}");
         // `holdfast config apply` and the edits decode the file first, and check the text later.
         assert!(
-            !Review::of_text(&folder.config(), &text::decode(&bytes))
+            !Review::of_text(&directory.config(), &text::decode(&bytes))
                 .findings()
                 .is_empty()
         );
@@ -176,10 +176,10 @@ fn a_file_that_cannot_be_read_as_text_is_refused_with_the_cause() {
 
 #[test]
 fn a_password_is_never_read_as_another_one() {
-    let folder = Folder::good();
+    let directory = Directory::good();
     let read = |bytes: &[u8], comment_marks: &[char]| {
-        fs::write(folder.path("secret"), bytes).unwrap();
-        text::read_intact(&folder.path("secret"), comment_marks)
+        fs::write(directory.path("secret"), bytes).unwrap();
+        text::read_intact(&directory.path("secret"), comment_marks)
     };
     assert_eq!(read(b"\xff\xfeb\0\xfc\0", &[]).unwrap(), "bü");
     for bytes in [&b"#b\xfcro"[..], b"p\0w\0", b"p\rw", "\u{feff}\u{feff}pw".as_bytes()] {
@@ -191,7 +191,7 @@ fn a_password_is_never_read_as_another_one() {
 
 #[test]
 fn probable_mistakes_are_warnings_and_the_file_still_loads() {
-    let folder = Folder::good();
+    let directory = Directory::good();
     let more = "stop_timeout_ms = 120\nhealth_command = [\"/bin/true\", \"&&\", \"/bin/false\"]\n[mount]\npath = \"/srv/pbx \"\n";
     let text = format!("{GOOD}{more}");
     assert_findings(
@@ -202,18 +202,18 @@ fn probable_mistakes_are_warnings_and_the_file_still_loads() {
             "44: warning: mount.path: expected a path without a leading or trailing space",
         ],
     );
-    folder.write(&text);
-    assert!(load(&folder.config()).is_ok());
+    directory.write(&text);
+    assert!(load(&directory.config()).is_ok());
 }
 
 #[test]
 fn input_beyond_a_limit_is_refused() {
-    let folder = Folder::good();
+    let directory = Directory::good();
     let padded = |size: usize| format!("{GOOD}#{}", " ".repeat(size - GOOD.len() - 1));
-    folder.write(&padded(FILE_BYTES_MAX));
-    assert!(load(&folder.config()).is_ok());
-    folder.write(&padded(FILE_BYTES_MAX + 1));
-    for file in [folder.config(), "/dev/zero".into()] {
+    directory.write(&padded(FILE_BYTES_MAX));
+    assert!(load(&directory.config()).is_ok());
+    directory.write(&padded(FILE_BYTES_MAX + 1));
+    for file in [directory.config(), "/dev/zero".into()] {
         let refused = load(&file).unwrap_err();
         let cause = std::error::Error::source(&refused).unwrap().to_string();
         assert!(cause.contains("at most 1 MiB"), "{cause}");
@@ -241,6 +241,6 @@ fn input_beyond_a_limit_is_refused() {
         );
     }
     let unknown: String = (0..1000).map(|index| format!("k{index} = 1\n")).collect();
-    let review = Review::of_text(&folder.config(), &unknown);
+    let review = Review::of_text(&directory.config(), &unknown);
     assert!(review.is_truncated() && review.count(Severity::Error) == FINDINGS_MAX);
 }

@@ -6,7 +6,7 @@ use holdfast_config::defaults::MIB;
 use holdfast_config::edit::with_shared;
 use holdfast_config::{Floors, render, summary};
 
-use crate::folder::GOOD;
+use crate::directory::GOOD;
 use crate::recordings::load;
 
 #[test]

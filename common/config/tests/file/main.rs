@@ -3,10 +3,10 @@
 #![allow(clippy::disallowed_methods, reason = "tests start programs directly")]
 
 mod bad_input;
+mod directory;
 mod documented;
 mod findings;
 mod floors;
-mod folder;
 mod monitoring;
 mod recordings;
 mod released;

@@ -5,12 +5,12 @@ use std::path::Path;
 use holdfast_config::edit::with_shared;
 use holdfast_config::{Config, load_without_keys, render};
 
-use crate::folder::{Folder, GOOD};
+use crate::directory::{Directory, GOOD};
 
 pub(crate) fn load(text: &str) -> Result<Config, String> {
-    let folder = Folder::good();
-    folder.write(text);
-    load_without_keys(&folder.config()).map_err(|error| error.to_string())
+    let directory = Directory::good();
+    directory.write(text);
+    load_without_keys(&directory.config()).map_err(|error| error.to_string())
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use holdfast_config::monitoring::Monitoring;
 use holdfast_config::{edit, load_with_monitoring, parse_without_keys, render, settings, units_fingerprint};
 
-use crate::folder::GOOD;
+use crate::directory::GOOD;
 
 const FILE: &str = "/etc/holdfast/holdfast.toml";
 const FORMER_KEYS: &str = "internal = true\nlinks = [\"/etc/pbx\"]\nbinds = [\"/var/spool/pbx\"]\n";

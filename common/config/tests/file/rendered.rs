@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use crate::folder::Folder;
+use crate::directory::Directory;
 use holdfast_config::{Config, Health, Unit, UnitControl, Vip, Watchdog, load, load_without_keys, render};
 use proptest::prelude::*;
 
 fn again(config: &Config) -> Config {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("holdfast.toml");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("holdfast.toml");
     std::fs::write(&file, render(config)).unwrap();
     let mut loaded = load_without_keys(&file).unwrap_or_else(|error| panic!("{error}\n{}", render(config)));
     loaded.file.clone_from(&config.file);
@@ -21,11 +21,11 @@ fn words(words: &[&str]) -> Vec<String> {
 
 #[test]
 fn a_good_configuration() {
-    let folder = Folder::good();
-    let config = load(&folder.config()).unwrap();
-    folder.write(&render(&config));
-    assert_eq!(load(&folder.config()).unwrap(), config);
-    let text = std::fs::read_to_string(folder.config()).unwrap();
+    let directory = Directory::good();
+    let config = load(&directory.config()).unwrap();
+    directory.write(&render(&config));
+    assert_eq!(load(&directory.config()).unwrap(), config);
+    let text = std::fs::read_to_string(directory.config()).unwrap();
     assert!(
         text.contains("\nkey = \"node.key\"\n"),
         "a folder that is copied elsewhere must still fit together: {text}"
@@ -34,7 +34,7 @@ fn a_good_configuration() {
 
 #[test]
 fn a_hold_that_is_turned_off_stays_off() {
-    let mut config = load(&Folder::good().config()).unwrap();
+    let mut config = load(&Directory::good().config()).unwrap();
     assert_eq!(config.timers.hold.as_secs(), 300);
     config.timers.hold = std::time::Duration::ZERO;
     assert_eq!(again(&config).timers, config.timers);
@@ -42,20 +42,20 @@ fn a_hold_that_is_turned_off_stays_off() {
 
 #[test]
 fn without_vip_and_units() {
-    let folder = Folder::good();
+    let directory = Directory::good();
     let config = Config {
         vip: None,
         watchdog: None,
         units: Vec::new(),
-        ..load(&folder.config()).unwrap()
+        ..load(&directory.config()).unwrap()
     };
-    folder.write(&render(&config));
-    assert_eq!(load(&folder.config()).unwrap(), config);
+    directory.write(&render(&config));
+    assert_eq!(load(&directory.config()).unwrap(), config);
 }
 
 #[test]
 fn every_kind_of_unit_and_probe_is_read_and_written_back() {
-    let folder = Folder::good();
+    let directory = Directory::good();
     let units = r#"
 [[unit]]
 name = "board"
@@ -83,9 +83,9 @@ after = ["pgsql"]
 compare = ["/opt/pbx", "/etc/firewalld"]
 requires = ["/usr/bin/php"]
 "#;
-    let text = std::fs::read_to_string(folder.config()).unwrap() + units;
-    std::fs::write(folder.config(), &text).unwrap();
-    let config = load(&folder.config()).unwrap();
+    let text = std::fs::read_to_string(directory.config()).unwrap() + units;
+    std::fs::write(directory.config(), &text).unwrap();
+    let config = load(&directory.config()).unwrap();
     assert_eq!(
         config.units.last().unwrap().probe_services,
         [(0, "database".into()), (2, "nats".into())].into()
@@ -100,11 +100,11 @@ requires = ["/usr/bin/php"]
     assert_eq!(again(&config).units, config.units);
 
     std::fs::write(
-        folder.config(),
+        directory.config(),
         text.replace("after = [\"pgsql\"]", "after = [\"board\"]"),
     )
     .unwrap();
-    let refused = load(&folder.config()).unwrap_err().to_string();
+    let refused = load(&directory.config()).unwrap_err().to_string();
     assert!(refused.contains("cannot wait for the non-critical unit"), "{refused}");
 }
 
@@ -112,8 +112,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
     #[test]
     fn any_configuration(argument in "[\\PC&&[^\u{fffd}]]*", mount in "/[ -~&&[^/.]]{1,20}x", failures in 1u32..100, renew in 50u64..200) {
-        let folder = Folder::good();
-        let mut config = load(&folder.config()).unwrap();
+        let directory = Directory::good();
+        let mut config = load(&directory.config()).unwrap();
         config.tls.ca = Path::new("/etc/pki/ca.pem").to_path_buf();
         (config.tls.cert, config.tls.key) = (config.tls.ca.clone(), config.tls.ca.clone());
         config.mount.path = mount.into();

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use holdfast_config::edit::{Replacement, replace};
 
-use crate::folder::GOOD;
+use crate::directory::GOOD;
 
 #[test]
 fn neither_a_new_configuration_nor_its_backup_is_readable_by_everyone() {

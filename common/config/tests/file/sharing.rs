@@ -7,7 +7,7 @@ use holdfast_config::edit::{Replacement, with_shared};
 use holdfast_config::{Review, settings};
 use proptest::prelude::*;
 
-use crate::folder::{Folder, GOOD};
+use crate::directory::{Directory, GOOD};
 
 const FILE: &str = "/etc/holdfast/holdfast.toml";
 
@@ -152,9 +152,9 @@ fn the_settings_cover_every_key_of_web_and_alerts_and_hide_the_webhook() {
 
 #[test]
 fn a_replacement_leaves_the_old_file_or_the_new_one_with_a_backup() {
-    let folder = Folder::good();
-    let file = folder.config();
-    let names = || fs::read_dir(folder.path("")).unwrap().count();
+    let directory = Directory::good();
+    let file = directory.config();
+    let names = || fs::read_dir(directory.path("")).unwrap().count();
     let before = names();
     let prepare = || Replacement::prepare(&file, GOOD.into(), "new").unwrap();
     drop(prepare());
@@ -164,12 +164,12 @@ fn a_replacement_leaves_the_old_file_or_the_new_one_with_a_backup() {
     assert_eq!((fs::read_to_string(&file).unwrap().as_str(), names()), (GOOD, before));
 
     let mut late = prepare();
-    folder.write("edited");
+    directory.write("edited");
     assert!(late.commit().is_err());
     drop(late);
     assert_eq!(fs::read_to_string(&file).unwrap(), "edited");
 
-    folder.write(GOOD);
+    directory.write(GOOD);
     let mut done = prepare();
     done.commit().unwrap();
     let backup = done.finish().unwrap().unwrap();

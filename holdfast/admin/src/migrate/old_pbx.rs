@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_config::{Compose, Unit, UnitControl};
 use holdfast_health::status::words;
-use holdfast_host::likeness::{describe_image, with_engine};
+use holdfast_host::comparison::{describe_image, with_engine};
 use holdfast_host::services::{self, FREEPBX, properties, with_triggers};
 use holdfast_host::{ANSWER_WITHIN, output, run};
 use holdfast_proto::setup::Image;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use holdfast_config::{Unit, UnitControl};
-use holdfast_host::likeness::with_engine;
+use holdfast_host::comparison::with_engine;
 use holdfast_host::output;
 use toml::Value;
 

@@ -1,7 +1,7 @@
 //! `holdfast init`: the configuration directories of a new cluster. It creates all of them or none.
 
 pub(crate) mod addresses;
-pub mod folders;
+pub mod directories;
 pub mod parse;
 mod profile;
 
@@ -85,7 +85,7 @@ impl Init {
         let profile = self.profile.map(Profile::load).transpose()?;
         self.check_profile(profile.as_ref(), vip.map(|(address, _)| address))?;
         let priorities = parse::priorities(&self.priorities, &nodes)?;
-        let staged = folders::OutputDirectory::begin(&self.out)?;
+        let staged = directories::OutputDirectory::begin(&self.out)?;
         let (authority, cluster_id) = Authority::new(&self.cluster, clock.now_unix_ms)?;
         staged.write_authority(&authority)?;
         let web_token = format!("{:032x}{:032x}\n", rand::random::<u128>(), rand::random::<u128>());
@@ -105,7 +105,7 @@ impl Init {
             staged.write_node(&config, &authority, &web_token)?;
             if let Some((profile, (vip, _))) = profile.as_ref().filter(|profile| !profile.needs_migration()).zip(vip) {
                 let placeholders = Placeholders::new(vip, &config.mount.path, self.public_address)?;
-                folders::write_profile(&config, profile, &placeholders)?;
+                directories::write_profile(&config, profile, &placeholders)?;
             }
         }
         // Validate the options by loading each file as the daemon would, before the directory gets its final name.

@@ -10,7 +10,7 @@ use holdfast_config::{atomic_file, tls_files};
 use holdfast_monitoring::clock::Clock;
 
 use super::change::Here;
-use crate::init::folders::file;
+use crate::init::directories::file;
 use crate::output::print;
 
 #[derive(Args)]

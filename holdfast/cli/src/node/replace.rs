@@ -19,7 +19,7 @@ use holdfast_replicator::runtime::net::key_fingerprint;
 
 use super::change::{Here, change, describe_adoption, find, member_at};
 use super::{pem, token};
-use crate::init::folders;
+use crate::init::directories;
 use crate::outcome::parse_timeout;
 use crate::output::print;
 
@@ -75,7 +75,7 @@ impl Replace {
         let out = self
             .out
             .as_deref()
-            .map(|path| folders::create(path, 0o600))
+            .map(|path| directories::create(path, 0o600))
             .transpose()?;
         let answer = change(&config, member, Change::Replace);
         if let (Err(_), Some(file)) = (&answer, &self.out) {
@@ -125,7 +125,7 @@ impl Replace {
         ))?;
         let how = match self.out.as_deref().zip(out) {
             Some((path, file)) => {
-                folders::fill(&file, path, &format!("{token}\n"))?;
+                directories::fill(&file, path, &format!("{token}\n"))?;
                 format!("holdfast join --file {}", path.display())
             }
             // The token is pasted, not passed as an argument. An argument would be visible to all users in the process

@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 
 /// A mock daemon, which serves until it is dropped.
 pub(crate) struct Daemon {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     _runtime: Runtime,
 }
 
@@ -33,14 +33,14 @@ pub(crate) struct Answers {
 
 impl Daemon {
     pub(crate) fn with(answers: Answers) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let runtime = Runtime::new().unwrap();
-        let socket = folder.path().join("socket");
+        let socket = directory.path().join("socket");
         let listener = runtime.block_on(async { tokio::net::UnixListener::bind(&socket).unwrap() });
         let service = Server::builder().add_service(ControlServer::new(answers));
         runtime.spawn(service.serve_with_incoming(UnixListenerStream::new(listener)));
         Self {
-            folder,
+            directory,
             _runtime: runtime,
         }
     }
@@ -50,7 +50,7 @@ impl Daemon {
     }
 
     pub(crate) fn path(&self) -> &Path {
-        self.folder.path()
+        self.directory.path()
     }
 }
 

@@ -30,7 +30,7 @@ const NOW: Time = Time {
 };
 
 struct Node {
-    folder: tempfile::TempDir,
+    scratch: tempfile::TempDir,
     store: PathBuf,
     opened: Opened<RealDisk, Rocks>,
     applier: Applier<RealDisk, Rocks>,
@@ -56,9 +56,9 @@ fn at(path: &Path) -> &OsStr {
 
 impl Node {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let store = folder.path().join("store");
-        let out = folder.path().join("etc");
+        let scratch = tempfile::tempdir().unwrap();
+        let store = scratch.path().join("store");
+        let out = scratch.path().join("etc");
         let arguments = "init --cluster pbx --node n1=10.0.0.1 --node n2=10.0.0.2 --node n3=10.0.0.3 --store";
         let arguments: Vec<&OsStr> = arguments
             .split(' ')
@@ -80,7 +80,7 @@ impl Node {
         let opened = open::open(disk, Rocks::create(&store.join("meta")).unwrap(), identity).unwrap();
         let applier = Applier::new(opened.store.clone(), Redo::default()).unwrap();
         let mut node = Self {
-            folder,
+            scratch,
             store,
             opened,
             applier,
@@ -174,13 +174,13 @@ impl Node {
     /// Closes the store and exports it into `out` in the returned directory. Also returns the exit code and the output.
     fn export(self) -> (tempfile::TempDir, (i32, String, String)) {
         drop((self.applier, self.opened));
-        let outcome = export(self.folder.path());
-        (self.folder, outcome)
+        let outcome = export(self.scratch.path());
+        (self.scratch, outcome)
     }
 }
 
-fn export(folder: &Path) -> (i32, String, String) {
-    let (config, out) = (folder.join("etc/n1/holdfast.toml"), folder.join("out"));
+fn export(scratch: &Path) -> (i32, String, String) {
+    let (config, out) = (scratch.join("etc/n1/holdfast.toml"), scratch.join("out"));
     holdfast(&[
         OsStr::new("export"),
         OsStr::new("--config"),
@@ -264,7 +264,7 @@ fn everything_in_a_store_is_exported() {
     }
     node.stop();
     let last = node.entries.len();
-    let (folder, (code, said, complaint)) = node.export();
+    let (scratch, (code, said, complaint)) = node.export();
     assert_eq!(code, 0, "{complaint}");
     assert!(
         said.contains(&format!("as of log entry {last}")) && said.contains("2 directories"),
@@ -272,7 +272,7 @@ fn everything_in_a_store_is_exported() {
     );
     assert!(!complaint.contains("are included"), "{complaint}");
 
-    let out = folder.path().join("out");
+    let out = scratch.path().join("out");
     let file = out.join("dir/file");
     let meta = file.metadata().unwrap();
     assert_eq!(
@@ -317,10 +317,10 @@ fn everything_in_a_store_is_exported() {
     assert_eq!(fs::read_dir(out.join("dir")).unwrap().count(), 1505);
 
     // A second export is refused, because the first one is there. The store still has its clean-stop marker.
-    let (code, _, complaint) = export(folder.path());
+    let (code, _, complaint) = export(scratch.path());
     assert_eq!(code, 1);
     assert!(complaint.contains("is not empty"), "{complaint}");
-    assert!(folder.path().join("store/clean-stop").exists());
+    assert!(scratch.path().join("store/clean-stop").exists());
 }
 
 /// Leaves a store as a power failure does. Its node knows that the entries up to 7 are committed, and has two more.
@@ -355,16 +355,16 @@ fn crashed_node() -> Node {
 #[test]
 fn after_a_crash_the_whole_log_is_exported_and_uncertain_entries_are_named() {
     assert_root();
-    let (folder, (code, said, complaint)) = crashed_node().export();
+    let (scratch, (code, said, complaint)) = crashed_node().export();
     assert_eq!(code, 0, "{complaint}");
     assert!(said.contains("as of log entry 9"), "{said}");
     assert!(complaint.contains("log entries 8 to 9 are included"), "{complaint}");
-    let content = fs::read(folder.path().join("out/file")).unwrap();
+    let content = fs::read(scratch.path().join("out/file")).unwrap();
     assert_eq!(
         (content.len(), content[99], content[100], content[150]),
         (5000, b'a', b'b', b'a')
     );
-    assert!(folder.path().join("out/last").exists() && !folder.path().join("out/deleted").exists());
+    assert!(scratch.path().join("out/last").exists() && !scratch.path().join("out/deleted").exists());
 }
 
 /// Returns each path below a directory with its change time, and with its content if it is a file.
@@ -388,7 +388,7 @@ fn neither_an_export_nor_a_check_changes_the_store() {
     let node = crashed_node();
     drop((node.applier, node.opened));
     let before = tree(&node.store);
-    let (code, _, complaint) = export(node.folder.path());
+    let (code, _, complaint) = export(node.scratch.path());
     assert_eq!(code, 0, "{complaint}");
     assert!(tree(&node.store) == before, "the export has changed the store");
     let (code, said, complaint) = holdfast(&["check".as_ref(), "--store".as_ref(), at(&node.store)]);
@@ -408,11 +408,11 @@ fn a_log_that_cannot_be_replayed_to_its_end_gives_no_state() {
     node.write(file, 0, vec![b'b'; 50]);
     node.entries[3].data = b"no entry of any release".to_vec().into();
     node.append(4);
-    let (folder, (code, said, complaint)) = node.export();
+    let (scratch, (code, said, complaint)) = node.export();
     assert_eq!(code, 1, "{said}");
     assert!(complaint.contains("cannot be replayed"), "{complaint}");
     assert!(said.contains("NOT a consistent state") && !(said + &complaint).contains("as of log entry"));
-    assert_eq!(fs::read(folder.path().join("out/file")).unwrap(), vec![b'a'; 5000]);
+    assert_eq!(fs::read(scratch.path().join("out/file")).unwrap(), vec![b'a'; 5000]);
 }
 
 #[test]
@@ -427,11 +427,11 @@ fn a_name_with_control_characters_is_escaped_in_messages_and_exact_on_disk() {
     backing.unwrap().write_at(b"X", 5).unwrap();
     let shown = r"/a\nb\x1b[31m\\\xe2\x80\xae";
 
-    let (folder, (_, _, complaint)) = node.export();
+    let (scratch, (_, _, complaint)) = node.export();
     assert!(complaint.contains(&format!("{shown}: corrupt")), "{complaint:?}");
-    assert!(folder.path().join("out").join(name).is_file());
+    assert!(scratch.path().join("out").join(name).is_file());
 
-    let store = folder.path().join("store");
+    let store = scratch.path().join("store");
     let (_, _, complaint) = holdfast(&["check".as_ref(), "--store".as_ref(), at(&store)]);
     assert!(
         complaint.contains(&format!("({shown}): checksum mismatch")),
@@ -453,19 +453,19 @@ fn a_damaged_block_is_reported_and_the_rest_is_exported() {
         .unwrap()
         .write_at(b"X", BLOCK + 5)
         .unwrap();
-    let (folder, (code, said, complaint)) = node.export();
+    let (scratch, (code, said, complaint)) = node.export();
     assert_eq!(code, 1);
     assert!(
         complaint.contains("/file: corrupt: 1 of its 4096-byte blocks, at 4096:"),
         "{complaint}"
     );
     assert!(said.contains("2 other inodes"), "{said}");
-    let content = fs::read(folder.path().join("out/file")).unwrap();
+    let content = fs::read(scratch.path().join("out/file")).unwrap();
     assert_eq!(
         (content.len(), content[4096 + 5], content[4096 + 6]),
         (3 * BLOCK as usize, b'X', b'a')
     );
-    assert!(folder.path().join("out/sound").exists());
+    assert!(scratch.path().join("out/sound").exists());
 }
 
 /// The contents of such a directory have their own names and inodes, so they can still be read.
@@ -480,10 +480,10 @@ fn directories_with_corrupt_attributes_are_exported_with_their_contents() {
     let corrupt = |ino| Change::Put(key::inode(ino), Bytes::from_static(b"rot"));
     meta.write(vec![corrupt(Ino::ROOT), corrupt(directory)]).unwrap();
     meta.flush().unwrap();
-    let (folder, (code, said, complaint)) = node.export();
+    let (scratch, (code, said, complaint)) = node.export();
     assert_eq!(code, 1, "{said}");
     assert!(complaint.contains("/dir: cannot read inode 2"), "{complaint}");
-    assert!(folder.path().join("out/dir/inside").exists(), "{complaint}");
+    assert!(scratch.path().join("out/dir/inside").exists(), "{complaint}");
 }
 
 /// This store may be the last copy of the files, so the export must not give up.
@@ -515,15 +515,15 @@ fn a_store_that_cannot_be_opened_is_exported_without_replaying_the_log() {
                 .write_all_at(b"nothing that was ever written here", 0)
                 .unwrap();
         }
-        let (folder, (code, said, complaint)) = node.export();
+        let (scratch, (code, said, complaint)) = node.export();
         assert_eq!(code, 1, "{damage:?}: {said}");
         assert!(
             complaint.contains("without replaying the log"),
             "{damage:?}: {complaint}"
         );
         assert!(said.contains("NOT a consistent state") && !(said + &complaint).contains("as of log entry"));
-        assert_eq!(fs::read(folder.path().join("out/file")).unwrap(), vec![b'a'; 5000]);
-        assert!(!folder.path().join("out/later").exists());
+        assert_eq!(fs::read(scratch.path().join("out/file")).unwrap(), vec![b'a'; 5000]);
+        assert!(!scratch.path().join("out/later").exists());
     }
 }
 
@@ -533,16 +533,16 @@ fn a_store_in_use_or_none_at_all_is_refused() {
     node.stop();
     let lock = File::create(node.store.join("lock")).unwrap();
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).unwrap();
-    let (folder, (code, _, complaint)) = node.export();
+    let (scratch, (code, _, complaint)) = node.export();
     assert_eq!(code, 1);
     assert!(
         complaint.contains("is in use") && complaint.contains("systemctl stop holdfast"),
         "{complaint}"
     );
-    assert!(!folder.path().join("out").exists());
+    assert!(!scratch.path().join("out").exists());
     drop(lock);
-    fs::remove_file(folder.path().join("store/identity")).unwrap();
-    let (code, _, complaint) = export(folder.path());
+    fs::remove_file(scratch.path().join("store/identity")).unwrap();
+    let (code, _, complaint) = export(scratch.path());
     assert_eq!(code, 1);
     assert!(complaint.contains("there is no store in"), "{complaint}");
 }

@@ -29,14 +29,14 @@ fn mode(path: &Path) -> u32 {
 
 /// A refused `init` says why and leaves nothing behind.
 fn refused(more: &[&str], words: &[&str]) {
-    let folder = tempfile::tempdir().unwrap();
-    let (code, _, complaint) = init(&folder.path().join("out"), more);
+    let directory = tempfile::tempdir().unwrap();
+    let (code, _, complaint) = init(&directory.path().join("out"), more);
     assert_ne!(code, 0);
     for word in words {
         assert!(complaint.contains(word), "{word:?} is missing in: {complaint}");
     }
     assert_eq!(
-        fs::read_dir(folder.path()).unwrap().count(),
+        fs::read_dir(directory.path()).unwrap().count(),
         0,
         "something was left behind"
     );
@@ -44,8 +44,8 @@ fn refused(more: &[&str], words: &[&str]) {
 
 #[test]
 fn each_node_gets_a_complete_directory() {
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("deep/out");
+    let directory = tempfile::tempdir().unwrap();
+    let out = directory.path().join("deep/out");
     let mut more = NODES.to_vec();
     more.extend([
         "--vip",
@@ -103,10 +103,10 @@ fn each_node_gets_a_complete_directory() {
 
 #[test]
 fn a_node_directory_is_still_valid_after_it_is_moved() {
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("out");
+    let directory = tempfile::tempdir().unwrap();
+    let out = directory.path().join("out");
     assert_eq!(init(&out, &NODES).0, 0);
-    let elsewhere = folder.path().join("etc");
+    let elsewhere = directory.path().join("etc");
     fs::rename(out.join("n2"), &elsewhere).unwrap();
     let config = holdfast_config::load(&elsewhere.join("holdfast.toml")).unwrap();
     assert!(config.vip.is_none());
@@ -115,8 +115,8 @@ fn a_node_directory_is_still_valid_after_it_is_moved() {
 
 #[test]
 fn the_certificate_of_one_cluster_is_refused_in_another() {
-    let folder = tempfile::tempdir().unwrap();
-    let (one, other) = (folder.path().join("one"), folder.path().join("other"));
+    let directory = tempfile::tempdir().unwrap();
+    let (one, other) = (directory.path().join("one"), directory.path().join("other"));
     assert_eq!((init(&one, &NODES).0, init(&other, &NODES).0), (0, 0));
     fs::copy(other.join("n1/ca.pem"), one.join("n1/ca.pem")).unwrap();
     let (code, _, complaint) = outcome(&holdfast(&["config", "validate", at(&one.join("n1/holdfast.toml"))]));
@@ -129,8 +129,8 @@ fn the_certificate_of_one_cluster_is_refused_in_another() {
 
 #[test]
 fn an_empty_directory_is_taken_and_a_full_one_is_not() {
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("out");
+    let directory = tempfile::tempdir().unwrap();
+    let out = directory.path().join("out");
     fs::create_dir(&out).unwrap();
     assert_eq!(init(&out, &NODES).0, 0);
     let key = fs::read(out.join("ca/ca.key")).unwrap();
@@ -281,8 +281,8 @@ fn wrong_profile_arguments_are_refused() {
 /// The keys that stay describe the site. The page's address is among them, because a file without it opens no port.
 #[test]
 fn every_other_key_that_init_writes_has_its_default() {
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("out");
+    let directory = tempfile::tempdir().unwrap();
+    let out = directory.path().join("out");
     let (code, _, complaint) = init(
         &out,
         &[&NODES[..4], &["--node", "n3=10.0.0.133", "--vip", "10.0.0.130/24"]].concat(),

@@ -70,8 +70,8 @@ fn the_environment_names_the_socket() {
 
 #[test]
 fn no_daemon() {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("socket");
+    let directory = tempfile::tempdir().unwrap();
+    let socket = directory.path().join("socket");
     let complaint_of = |command: &str| {
         let (code, said, complaint) = outcome(&holdfast(&[command, "--socket", at(&socket)]));
         assert_eq!(said, "");
@@ -97,8 +97,8 @@ fn no_daemon() {
 
 #[test]
 fn a_daemon_that_hangs() {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("socket");
+    let directory = tempfile::tempdir().unwrap();
+    let socket = directory.path().join("socket");
     // The kernel accepts the connections, but nothing answers on them.
     let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
     let (code, _, complaint) = outcome(&holdfast(&["status", "--socket", at(&socket)]));

@@ -29,13 +29,13 @@ pub(crate) async fn follow(local: Arc<LocalNode>) {
     let mut finished_epoch = None;
     loop {
         let view = views.take();
-        if matches!(view.role, Role::Active { .. }) && finished_epoch != Some(view.reign) {
-            if let Err(why) = reclassify(&local.handle.of(view.reign)).await {
+        if matches!(view.role, Role::Active { .. }) && finished_epoch != Some(view.role_epoch) {
+            if let Err(why) = reclassify(&local.handle.of(view.role_epoch)).await {
                 tracing::warn!(why, "call records may still have the class `logs`; trying again");
                 tokio::time::sleep(RETRY_AFTER).await;
                 continue;
             }
-            finished_epoch = Some(view.reign);
+            finished_epoch = Some(view.role_epoch);
         }
         if !views.changed().await {
             return;

@@ -118,7 +118,7 @@ impl Sessions {
             .running
             .lock()
             .as_ref()
-            .is_some_and(|running| running.epoch == view.reign)
+            .is_some_and(|running| running.epoch == view.role_epoch)
         {
             return;
         }
@@ -142,7 +142,7 @@ impl Sessions {
             takeover,
         ));
         let running = Running {
-            epoch: view.reign,
+            epoch: view.role_epoch,
             session: Arc::clone(&session),
             threads: Threads::new(&self.on_panic),
         };

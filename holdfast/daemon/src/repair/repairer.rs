@@ -18,7 +18,7 @@ use holdfast_replicator::node::view::View;
 use holdfast_storage::data::sums::Sum;
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::integrity::check::Part;
-use holdfast_storage::integrity::repair::{Mended, State};
+use holdfast_storage::integrity::repair::{RepairOutcome, State};
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::meta::digest;
 use holdfast_storage::types::LogIndex;
@@ -185,9 +185,9 @@ impl Environment for Repairer {
             .ok_or(IntegrityError::Halted)
     }
 
-    async fn write(&self, write: Write) -> Option<Vec<Mended>> {
+    async fn write(&self, write: Write) -> Option<Vec<RepairOutcome>> {
         let outcomes = self.local.handle.write_repair(write).await?;
-        let done = outcomes.iter().filter(|outcome| **outcome == Mended::Done);
+        let done = outcomes.iter().filter(|outcome| **outcome == RepairOutcome::Done);
         self.monitor.repaired(done.count() as u64);
         Some(outcomes)
     }

@@ -23,7 +23,7 @@ pub(crate) async fn follow(repairer: Arc<Repairer>) {
 }
 
 async fn repair_for_reads(repairer: &Arc<Repairer>) {
-    let mut reads = repairer.local.handle.mend_reads();
+    let mut reads = repairer.local.handle.repair_reads();
     let turns = Arc::new(Semaphore::new(READS_REPAIRED));
     let waiting = Arc::new(Semaphore::new(READS_WAITING));
     while let Some(read) = reads.recv().await {
@@ -61,7 +61,7 @@ async fn repair_in_rounds(repairer: &Repairer) {
         let blocks = repairer
             .integrity
             .damage()
-            .begin_round(local.handle.store().take_rotten());
+            .begin_round(local.handle.store().take_corrupt());
         let repaired = repairer.repair(&blocks).await;
         repairer.integrity.damage().end_round(&repaired);
         // This leads to a resync. The other two replicas must agree first, or a fault that all three have in common

@@ -7,7 +7,7 @@ use crate::local::LocalNode;
 use holdfast_config::Config;
 use holdfast_fuse_mount::{MountError, Mounted, Reach};
 use holdfast_health::status::words;
-use holdfast_replicator::Rotten;
+use holdfast_replicator::Corrupt;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::write::space::headroom;
 use holdfast_storage::disk::Space;
@@ -96,7 +96,7 @@ impl View {
         let repair = Box::new(move |ino, offset, len| {
             let (done, repaired) = std::sync::mpsc::channel::<()>();
             let then = Box::new(move || drop(done));
-            if handle.mend_read(Rotten { ino, offset, len, then }).is_ok() {
+            if handle.repair_read(Corrupt { ino, offset, len, then }).is_ok() {
                 let _ = repaired.recv();
             }
         });

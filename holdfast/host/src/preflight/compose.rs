@@ -4,7 +4,7 @@ use holdfast_config::compose::{Remarks, review};
 use holdfast_config::{Config, Unit, UnitControl};
 use holdfast_system::docker::Compose;
 
-use crate::likeness::with_engine;
+use crate::comparison::with_engine;
 use crate::output;
 
 /// Returns the remarks on a compose unit's files. Returns `None` if the unit is of another kind, if its compose file is

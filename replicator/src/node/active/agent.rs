@@ -145,7 +145,7 @@ impl View {
             },
             hold_ms: self.hold_ms,
             boot: self.boot,
-            role_epoch: Some(self.reign.number()),
+            role_epoch: Some(self.role_epoch.number()),
             stalled: self.stalled,
             ..LeaseFacts::default()
         }

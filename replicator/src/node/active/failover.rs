@@ -1,5 +1,5 @@
-//! Carries out what `holdfast_health::placement::place` decides about where the PBX runs: a leader takes the active role,
-//! passes the leadership on, or moves the role to a standby. This module also withdraws a node from the cluster.
+//! Carries out what `holdfast_health::placement::place` decides about where the PBX runs: a leader takes the active
+//! role, passes the leadership on, or moves the role to a standby. This module also withdraws a node from the cluster.
 //!
 //! `findings` collects the facts for that decision. A *finding* is one fault or drawback of a node, and the worst one
 //! determines the node's *grade*. A lower grade is better. docs/internals/placement.md has the rules.

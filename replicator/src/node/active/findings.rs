@@ -1,7 +1,8 @@
-//! Collects the facts on which `holdfast_health::placement::place` decides where the PBX runs. Nothing here decides anything;
-//! `failover` acts on the decision.
+//! Collects the facts on which `holdfast_health::placement::place` decides where the PBX runs. Nothing here decides
+//! anything; `failover` acts on the decision.
 //!
-//! Most facts are *findings*: faults or drawbacks of a node, such as a slow disk. `holdfast_health::catalog::rows` lists them.
+//! Most facts are *findings*: faults or drawbacks of a node, such as a slow disk. `holdfast_health::catalog::rows`
+//! lists them.
 
 use crate::id::NodeId;
 use crate::node::Node;

@@ -151,7 +151,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         tracing::info!(term, "elected; mounting the file system");
         // The first active node of a new cluster creates the root directory, and has it synced at once.
         if !self.has_root && self.sequence_internal(plan::root(self.now.wall)).is_some() {
-            self.sequencer.urgency.now();
+            self.sequencer.predictor.now();
         }
     }
 

@@ -53,7 +53,7 @@ fn describe(why: Unfit) -> String {
         Unfit::NotReached => "is not reachable".into(),
         Unfit::Differs => "has a divergent replica: run `holdfast check --repair` first".into(),
         Unfit::NotEligible => "reports that it cannot take over: `holdfast status` shows why".into(),
-        Unfit::Forgetful => "is still catching up after an unclean shutdown".into(),
+        Unfit::UncleanStart => "is still catching up after an unclean shutdown".into(),
         Unfit::LeftBehind => "needs a resync first, because the log no longer has the entries that it lacks".into(),
         Unfit::Behind(bytes) => format!("is still catching up and is {} MiB behind", bytes >> 20),
     }
@@ -185,7 +185,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             return;
         };
         if running.state.step == Step::Flushing {
-            self.sequencer.urgency.now();
+            self.sequencer.predictor.now();
             // The gate is closed, but the lease is valid, so the last requests can be answered before the transfer.
             self.sequencer.progress(self.core.received(), self.core.committed());
         }

@@ -155,7 +155,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let index = index.ok_or(CheckError::LogFull)?;
         // Many parts of the data are in flight at once, and a sync for each would delay reading the others.
         if !is_data {
-            self.sequencer.urgency.now();
+            self.sequencer.predictor.now();
         }
         self.checks.running.insert(id, results);
         let at_once = true;

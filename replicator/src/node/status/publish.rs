@@ -32,7 +32,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let shown = &self.view;
         shown.role != self.role
             || self.observed.has_changed
-            || shown.reign != self.epoch
+            || shown.role_epoch != self.epoch
             || shown.has_settled != self.core.has_settled()
             || shown.leader != self.known_leader()
             || shown.lease_until_ms != self.shared.gate.lease_until_ms()
@@ -128,7 +128,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             role: self.role,
             hold_ms: self.config.hold_ms,
             stalled: self.stall.holds_role,
-            reign: self.epoch,
+            role_epoch: self.epoch,
             term: core.term(),
             leader: self.known_leader(),
             candidate: self.known_leader().is_none(),

@@ -28,7 +28,7 @@ pub struct View {
     /// True if the role is suspended because the disks stall, although the lease is valid.
     pub stalled: bool,
     /// The role epoch of the current active role, or of the next one.
-    pub reign: RoleEpoch,
+    pub role_epoch: RoleEpoch,
     pub term: u64,
     /// The Raft id of the leader, which may be this node.
     pub leader: Option<u64>,

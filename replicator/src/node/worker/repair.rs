@@ -2,14 +2,14 @@
 //! Snapshots are taken here too, because they need the same pause.
 //!
 //! The applier's names are released ones: `look` compares a block with its checksum, to *mend* is to repair, and
-//! `Mended` is the outcome of one repair. `Since` lists what later entries have changed, which a repair must not
+//! `RepairOutcome` is the outcome of one repair. `Since` lists what later entries have changed, which a repair must not
 //! overwrite.
 
 use crate::node::{ReplyTo, Shared};
 use holdfast_storage::apply::Applier;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::{StoreError, chain};
-use holdfast_storage::integrity::repair::{self, Mended, Since, State};
+use holdfast_storage::integrity::repair::{self, RepairOutcome, Since, State};
 use holdfast_storage::log::LogReader;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::meta::digest::Mismatch;
@@ -27,9 +27,9 @@ pub enum RepairWork {
     Inspect(Vec<(Ino, u64)>, ReplyTo<Vec<State>>),
     /// Writes blocks that were correct at this log index, unless they have changed since. Without an index, a block is
     /// written only if it matches its stored checksum.
-    Blocks(Option<LogIndex>, Vec<repair::Block>, ReplyTo<Vec<Mended>>),
+    Blocks(Option<LogIndex>, Vec<repair::Block>, ReplyTo<Vec<RepairOutcome>>),
     /// Writes metadata keys that were correct at this log index, unless they have changed since.
-    Keys(LogIndex, Vec<repair::Key>, ReplyTo<Vec<Mended>>),
+    Keys(LogIndex, Vec<repair::Key>, ReplyTo<Vec<RepairOutcome>>),
     /// Corrects the stored digest of the replica.
     Digest(Mismatch, ReplyTo<()>),
     /// Calls `Applier::snapshot` with this directory. The type of the snapshot depends on the driver's disk.
@@ -64,14 +64,14 @@ pub(super) fn run<D: Disk, M: Meta>(
         }
         RepairWork::Blocks(as_of, blocks, mut caller) => {
             caller.send(match as_of.map_or_else(|| Some(Since::anything()), changes_since) {
-                Some(since) => applier.mend_blocks(&blocks, &since)?,
-                None => vec![Mended::Changed; blocks.len()],
+                Some(since) => applier.repair_blocks(&blocks, &since)?,
+                None => vec![RepairOutcome::Changed; blocks.len()],
             });
         }
         RepairWork::Keys(as_of, keys, mut caller) => {
             caller.send(match changes_since(as_of) {
-                Some(since) => applier.mend_keys(&keys, &since)?,
-                None => vec![Mended::Changed; keys.len()],
+                Some(since) => applier.repair_keys(&keys, &since)?,
+                None => vec![RepairOutcome::Changed; keys.len()],
             });
         }
         RepairWork::Digest(mismatch, mut caller) => {
@@ -86,8 +86,8 @@ pub(super) fn run<D: Disk, M: Meta>(
 }
 
 /// Returns what the entries after `as_of` have changed. Returns `None` if they exceed the limits of `Since::read`, or
-/// if the log lacks them or cannot be read. The caller then skips the repair, and reports `Mended::Changed`. A read
-/// error is no reason to stop applying, so it is only logged.
+/// if the log lacks them or cannot be read. The caller then skips the repair, and reports `RepairOutcome::Changed`. A
+/// read error is no reason to stop applying, so it is only logged.
 fn changes_between<D: Disk>(log: &LogReader<D>, as_of: LogIndex, applied: LogIndex) -> Option<Since> {
     Since::read(log, as_of, applied).unwrap_or_else(|error| {
         tracing::warn!(%as_of, error = chain(&error), "cannot read the later changes from the log; the repair is postponed");

@@ -1,7 +1,7 @@
 //! Judges the peers by their state messages: whether they could vote or take over, and how much space they have.
 //!
-//! A *finding* is one fault or drawback of a node (see `holdfast_health::placement`). Each node reports its own findings, and
-//! the leader adds those that only it can see, such as a peer's lag.
+//! A *finding* is one fault or drawback of a node (see `holdfast_health::placement`). Each node reports its own
+//! findings, and the leader adds those that only it can see, such as a peer's lag.
 
 use super::{Core, DEFAULT_PRIORITY, HERE_MS, Peer};
 use crate::raft::memory_log::OldEntries;
@@ -20,7 +20,7 @@ pub enum Unfit {
     /// It reports that it is not eligible.
     NotEligible,
     /// It has not caught up after an unclean shutdown.
-    Forgetful,
+    UncleanStart,
     /// This leader's log no longer has the entries that it lacks, so the active node must resync it.
     LeftBehind,
     /// It lacks this many bytes of the log.
@@ -86,7 +86,7 @@ impl<O: OldEntries> Core<O> {
     /// Checks that a peer has nearly all of this leader's entries, and that new ones reach it.
     pub(crate) fn check_caught_up(&self, id: u64, state: &NodeState) -> Result<(), Unfit> {
         if state.forgetful {
-            Err(Unfit::Forgetful)
+            Err(Unfit::UncleanStart)
         } else if self.out_of_reach().contains(&id) {
             Err(Unfit::LeftBehind)
         } else if !self.is_up_to_date(id) {

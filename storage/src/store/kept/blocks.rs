@@ -12,17 +12,17 @@ use crate::types::{BLOCK, Ino};
 use std::io::ErrorKind;
 use std::ops::Range;
 
-pub(crate) const FOLDER: &str = "kept";
+pub(crate) const DIRECTORY: &str = "kept";
 
 pub(crate) fn path(ino: Ino) -> String {
-    format!("{FOLDER}/{:016x}", ino.0)
+    format!("{DIRECTORY}/{:016x}", ino.0)
 }
 
 /// Returns the inodes that have such a file.
 pub(crate) fn list<D: Disk>(disk: &D) -> Result<Vec<Ino>, StoreError> {
-    let names = match disk.list(FOLDER) {
+    let names = match disk.list(DIRECTORY) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-        names => names.map_err(StoreError::disk("listing", FOLDER))?,
+        names => names.map_err(StoreError::disk("listing", DIRECTORY))?,
     };
     let numbers = names.iter().filter_map(|name| u64::from_str_radix(name, 16).ok());
     Ok(numbers.map(Ino).collect())
@@ -123,7 +123,8 @@ impl<F: DiskFile> BlockFile<F> {
                 };
                 let file = disk.open(&self.path, how);
                 let file = file.map_err(StoreError::disk("creating", &self.path))?;
-                disk.sync_dir(FOLDER).map_err(StoreError::disk("syncing", FOLDER))?;
+                disk.sync_dir(DIRECTORY)
+                    .map_err(StoreError::disk("syncing", DIRECTORY))?;
                 missing.insert(file)
             }
         };

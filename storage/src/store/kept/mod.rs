@@ -258,8 +258,8 @@ impl<D: Disk, M: Meta> KeptState<D, M> {
     }
 
     fn sync_moves(&self, contents: &mut Contents<M>) -> Result<(), StoreError> {
-        let synced = self.disk.sync_dir(blocks::FOLDER);
-        synced.map_err(StoreError::disk("syncing", blocks::FOLDER))?;
+        let synced = self.disk.sync_dir(blocks::DIRECTORY);
+        synced.map_err(StoreError::disk("syncing", blocks::DIRECTORY))?;
         contents.moved.clear();
         Ok(())
     }

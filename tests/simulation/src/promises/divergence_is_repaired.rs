@@ -7,7 +7,7 @@
 use crate::clock::SECOND;
 use crate::look;
 use crate::machine::Machine;
-use crate::promises::Rot;
+use crate::promises::Corrupt;
 use crate::world::World;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::Distrust;
@@ -88,7 +88,7 @@ impl World {
         // From here on, the other promises compare this replica with the model and with the others again.
         if let [id] = suspects[..] {
             let machine = &mut self.machines[id as usize - 1];
-            (machine.is_tampered, machine.rot) = (false, Rot::default());
+            (machine.is_tampered, machine.rot) = (false, Corrupt::default());
         }
         self.await_health()
     }

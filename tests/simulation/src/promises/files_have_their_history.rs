@@ -1,6 +1,6 @@
 //! At each log index, a replica's files are exactly the result of the committed operations up to that index.
 
-use super::{OneOrder, Rot};
+use super::{Corrupt, OneOrder};
 use crate::look;
 use crate::model::Files;
 use crate::replica::Replica;
@@ -39,7 +39,7 @@ fn compare(
     replica: &Replica,
     shadow: &mut Shadow,
     order: &OneOrder,
-    (rot, is_failing): (&Rot, bool),
+    (rot, is_failing): (&Corrupt, bool),
 ) -> Option<Result<(), String>> {
     let applied = replica.store.applied().0;
     let comparable = replica.is_redone() && applied >= shadow.index && replica.store.overlay.pending_bytes() == 0;

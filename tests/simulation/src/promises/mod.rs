@@ -34,7 +34,7 @@ pub use one_order::OneOrder;
 pub use received_stays::ReceivedStays;
 pub use replicas_agree::ReplicasAgree;
 pub use resync_keeps_a_state::StateBefore;
-pub use rot_is_not_served::Rot;
+pub use rot_is_not_served::Corrupt;
 pub use timeline::{ONE_HISTORY, Timeline, on};
 
 use super::world::World;

@@ -17,31 +17,31 @@ use std::collections::{BTreeMap, BTreeSet};
 const MANY: u64 = u32::MAX as u64;
 
 #[derive(Clone, Default)]
-pub struct Rot {
+pub struct Corrupt {
     /// The number of corrupt blocks in each inode.
-    rotten: BTreeMap<Ino, u64>,
+    corrupt: BTreeMap<Ino, u64>,
     doubtful: BTreeSet<Ino>,
     /// The inodes that were corrupt when the process ended. Only the next start shows whether redo writes to them.
     undecided: BTreeSet<Ino>,
 }
 
-impl Rot {
+impl Corrupt {
     pub fn insert(&mut self, ino: Ino) {
-        *self.rotten.entry(ino).or_default() += 1;
+        *self.corrupt.entry(ino).or_default() += 1;
     }
 
     /// Records that an unknown number of this inode's blocks do not match their checksums.
     pub fn insert_all_of(&mut self, ino: Ino) {
-        self.rotten.insert(ino, MANY);
+        self.corrupt.insert(ino, MANY);
     }
 
     pub fn is_empty(&self) -> bool {
-        self.rotten.is_empty()
+        self.corrupt.is_empty()
     }
 
     /// Returns true if reads of this inode may fail.
     pub fn contains(&self, ino: Ino) -> bool {
-        self.rotten.contains_key(&ino)
+        self.corrupt.contains_key(&ino)
     }
 
     /// Returns true if reads of this inode may return wrong data.
@@ -61,7 +61,7 @@ impl Rot {
 
     /// Marks all corrupt inodes as undecided, because it is not known yet which of them redo will write to.
     pub fn process_ended(&mut self) {
-        self.undecided.extend(self.rotten.keys().copied());
+        self.undecided.extend(self.corrupt.keys().copied());
     }
 
     pub fn process_started(&mut self, is_redone: impl Fn(Ino) -> bool) {
@@ -72,25 +72,25 @@ impl Rot {
 
     /// Records that one block of this inode was repaired.
     pub fn mended_one(&mut self, ino: Ino) {
-        let left = self.rotten.get_mut(&ino).map_or(0, |times| {
+        let left = self.corrupt.get_mut(&ino).map_or(0, |times| {
             *times = times.saturating_sub(1);
             *times
         });
         if left == 0 && !self.is_doubtful(ino) {
-            self.rotten.remove(&ino);
+            self.corrupt.remove(&ino);
         }
     }
 
     /// Records that a scrub has found no corrupt block. Doubtful inodes stay marked, because their data may still be
     /// wrong.
     pub fn mended(&mut self) {
-        self.rotten = self.doubtful.iter().map(|ino| (*ino, 1)).collect();
+        self.corrupt = self.doubtful.iter().map(|ino| (*ino, 1)).collect();
     }
 
     /// Adds the corrupt and doubtful inodes of the store from which this one was resynced.
     pub fn spreads_from(&mut self, source: &Self) {
-        for (ino, times) in &source.rotten {
-            let own = self.rotten.entry(*ino).or_default();
+        for (ino, times) in &source.corrupt {
+            let own = self.corrupt.entry(*ino).or_default();
             *own = (*own + times).min(MANY);
         }
         self.doubtful.extend(source.doubtful.iter().copied());

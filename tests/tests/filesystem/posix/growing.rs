@@ -121,10 +121,10 @@ fn run(path: &Path, flags: i32, readers_first: bool) {
     check(&fs::read(path).unwrap(), 0, "at the end");
 }
 
-pub(crate) fn growing(folder: &Path) {
-    run(&folder.join("appended"), libc::O_APPEND, false);
-    run(&folder.join("read and appended"), libc::O_APPEND, true);
-    setxattr(folder, "holdfast.class", b"recordings", XattrFlags::empty()).unwrap();
-    run(&folder.join("recorded"), 0, false);
-    run(&folder.join("read and recorded"), 0, true);
+pub(crate) fn growing(directory: &Path) {
+    run(&directory.join("appended"), libc::O_APPEND, false);
+    run(&directory.join("read and appended"), libc::O_APPEND, true);
+    setxattr(directory, "holdfast.class", b"recordings", XattrFlags::empty()).unwrap();
+    run(&directory.join("recorded"), 0, false);
+    run(&directory.join("read and recorded"), 0, true);
 }

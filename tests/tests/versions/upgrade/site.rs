@@ -11,7 +11,7 @@ use holdfast_tests::process::run_ok;
 
 use super::{old_lab, old_lab_with, upgrade};
 use crate::common::classes::directory_of;
-use crate::common::disks::folder;
+use crate::common::disks::directory;
 use crate::common::skip::skip;
 use crate::common::{PATIENCE, assert_same, content, ready, seconds, status};
 use crate::recordings::{listed, run, wait_until};
@@ -61,7 +61,7 @@ fn the_archive_its_legal_holds_and_the_kept_versions_survive_a_rolling_upgrade()
     let Some(old) = earlier_release() else {
         return skip(NEEDS_RELEASE);
     };
-    let archive = folder();
+    let archive = directory();
     let settings = format!("archive.url = {:?}\nrecordings.keep_s = '30d'", archive.path());
     let lab = old_lab_with(&old, "--settings", &settings);
     let first = ready(&lab);

@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_config::{Config, UnitControl, text};
 use holdfast_health::status::words;
-use holdfast_host::likeness;
+use holdfast_host::comparison;
 use holdfast_host::old_data::aside;
 use holdfast_host::procedures::OLD_MIGRATION_MARKER;
 use holdfast_proto::setup::MigrateRequest;
@@ -154,7 +154,7 @@ impl Migration<'_> {
             .iter()
             .any(|unit| !matches!(unit.control, UnitControl::Compose(_)))
         {
-            match likeness::owners(directories) {
+            match comparison::owners(directories) {
                 Ok(accounts) => job.accounts = accounts,
                 Err(error) => found.push(format!("{error:#}")),
             }

@@ -113,11 +113,11 @@ impl WriteBatch {
 pub struct DB;
 
 impl DB {
-    pub fn open(_options: &Options, _folder: impl AsRef<Path>) -> Result<Self, Error> {
+    pub fn open(_options: &Options, _directory: impl AsRef<Path>) -> Result<Self, Error> {
         Err(Error)
     }
 
-    pub fn open_for_read_only(_options: &Options, _folder: impl AsRef<Path>, _is_strict: bool) -> Result<Self, Error> {
+    pub fn open_for_read_only(_options: &Options, _directory: impl AsRef<Path>, _is_strict: bool) -> Result<Self, Error> {
         Err(Error)
     }
 
@@ -160,7 +160,7 @@ pub mod checkpoint {
             Err(Error)
         }
 
-        pub fn create_checkpoint(&self, _folder: impl AsRef<Path>) -> Result<(), Error> {
+        pub fn create_checkpoint(&self, _directory: impl AsRef<Path>) -> Result<(), Error> {
             Err(Error)
         }
     }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use time::{Duration, OffsetDateTime};
 
-pub(crate) struct Folder {
+pub(crate) struct Directory {
     dir: tempfile::TempDir,
     ca: CertifiedIssuer<'static, KeyPair>,
 }
@@ -70,16 +70,16 @@ fn authority() -> CertifiedIssuer<'static, KeyPair> {
     CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
 }
 
-impl Folder {
+impl Directory {
     pub(crate) fn good() -> Self {
-        let folder = Self {
+        let directory = Self {
             dir: tempfile::tempdir().unwrap(),
             ca: authority(),
         };
-        fs::write(folder.path("ca.pem"), folder.ca.pem()).unwrap();
-        folder.certify(&params("n1", -1, 10));
-        folder.write(GOOD);
-        folder
+        fs::write(directory.path("ca.pem"), directory.ca.pem()).unwrap();
+        directory.certify(&params("n1", -1, 10));
+        directory.write(GOOD);
+        directory
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
