@@ -145,7 +145,7 @@ fn a_lost_node_fails_over_while_leaving_and_restored_standbys_leave_the_address_
     terminal.signal_at("", "CONT", "$worker");
     assert!(terminal.finish(1).contains("was undone"));
     assert_eq!(next.main_process("pbx").unwrap(), process);
-    sh(n1, "findmnt --options ro /srv/holdfast");
+    sh(n1, "findmnt --options noexec /srv/holdfast; ! touch /srv/holdfast/file");
     sh(n1, "holdfast wait; holdfast switchover n1; holdfast wait");
 
     for standby in [n2, n3] {
