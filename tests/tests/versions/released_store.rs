@@ -7,7 +7,7 @@ use holdfast_tests::lab::LabOptions;
 use holdfast_tests::lab::names::NODES;
 use holdfast_tests::lab::options::find_binaries;
 
-use crate::common::disks::{command, scratch};
+use crate::common::disks::{self, command};
 use crate::common::{assert_same, content, lab, ready};
 use crate::recordings::{listed, run};
 
@@ -34,7 +34,7 @@ fn stores_of_release_0_5_0_open_with_both_reasons_of_their_legal_hold() {
 
 #[test]
 fn a_store_that_release_0_5_0_was_resyncing_gives_its_earlier_state() {
-    let directory = scratch();
+    let directory = disks::directory();
     let root = directory.path().to_str().unwrap();
     let fixture = "fixtures/stores-4-d983fd46.tar.xz";
     command(&["tar", "-xf", fixture, "-C", root, "resyncing", "resyncing.toml"]);
@@ -72,7 +72,7 @@ fn a_store_that_release_0_5_0_was_resyncing_gives_its_earlier_state() {
 
 /// `hold` is the reason for which the recording `large` is under a legal hold, if it is.
 fn assert_opens_whole(fixture: &str, hold: Option<&str>) {
-    let directory = scratch();
+    let directory = disks::directory();
     let root = directory.path().to_str().unwrap();
     command(&["tar", "-xf", fixture, "-C", root]);
     let identity = |node: &str, field: &str| {

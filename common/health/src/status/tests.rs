@@ -502,7 +502,7 @@ fn whatever_stops_the_service_is_critical_and_reported_once() {
         scene.node("n1").set_role(Role::Handover);
     });
     assert_outage(Kind::LeaseExpired.id(), |scene| {
-        scene.node("n1").set_role(Role::Suspended)
+        scene.node("n1").set_role(Role::Suspended);
     });
 }
 
