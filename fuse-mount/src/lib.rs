@@ -26,5 +26,4 @@ pub use error::MountError;
 pub use lifecycle::mount::Mounted;
 pub use lifecycle::mount_point::{Occupant, occupant, unseal};
 pub use lifecycle::reach::Reach;
-pub use options::SharedClasses;
-pub use options::{ClassRule, Options};
+pub use options::{ClassRule, Options, SharedClasses};

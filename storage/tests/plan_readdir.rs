@@ -1,8 +1,7 @@
 //! Tests a reader that lists a directory one entry at a time while other operations change it.
 
-use crate::model::at;
-use crate::model::ops;
 use crate::model::replica::Replica;
+use crate::model::{at, ops};
 use holdfast_storage::plan::op::Op;
 use holdfast_storage::plan::{Planned, plan};
 use holdfast_storage::types::Ino;

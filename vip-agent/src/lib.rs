@@ -36,6 +36,5 @@ pub use agent::{Shutdown, run};
 pub use error::{Error, Result};
 pub use handoff::load_config;
 pub use pbx::probes::probe_units;
-pub use pbx::units::before_start;
-pub use pbx::units::units_cgroup;
+pub use pbx::units::{before_start, units_cgroup};
 pub use realtime::lock_memory;

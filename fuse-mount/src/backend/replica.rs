@@ -4,13 +4,12 @@ use crate::backend::Backend;
 use bytes::Bytes;
 use holdfast_replicator::write::request::{Done, Failure, Request, Scope};
 use holdfast_replicator::{Corrupt, Handle};
-use holdfast_storage::RealStore;
-use holdfast_storage::data;
 use holdfast_storage::disk::Space;
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::meta::record::{Child, Inode, Xattrs};
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::Ino;
+use holdfast_storage::{RealStore, data};
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;

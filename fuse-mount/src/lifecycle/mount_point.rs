@@ -8,13 +8,12 @@ use crate::lifecycle::connection;
 use crate::lifecycle::mount_table::{self, is_ours};
 use rustix::fs::{IFlags, Mode, OFlags, fchmod, fstat, ioctl_getflags, ioctl_setflags, open, statfs};
 use rustix::io::Errno;
-use std::fs;
-use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
+use std::{fs, io};
 use tracing::{info, warn};
 
 /// How long an existing mount may take to answer a probe.

@@ -4,13 +4,12 @@
 use crate::backend::Backend;
 use crate::cache::access::Access;
 use crate::protocol::attr::{self, GENERATION, TTL, listed_ttl, queried_ttl};
-use crate::protocol::class;
-use crate::protocol::errno;
 use crate::protocol::reply::{Refuse, inode, written};
 use crate::protocol::translate::{
     bytes, caller, create, fallocate_how, ino, rename_how, seek, set_xattr_how, sized, uid,
 };
 use crate::protocol::xattr;
+use crate::protocol::{class, errno};
 use crate::requests::directories::{self, BufferSpace};
 use crate::requests::dispatcher::Dispatcher;
 use crate::traffic::{self, TimedWrite};

@@ -3,8 +3,7 @@
 use crate::memory::{Memory, now_ms};
 use holdfast_fuse_mount::{Mounted, Options, unseal};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tempfile::TempDir;
 

@@ -1,11 +1,10 @@
 use crate::fixture::{Fixture, errno};
 use rustix::fs::{XattrFlags, getxattr, listxattr, removexattr, setxattr};
 use std::ffi::{CStr, CString};
-use std::fs;
-use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::{fs, io};
 
 #[test]
 fn extended_attributes_are_set_listed_and_removed() {

@@ -18,9 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::local::LocalNode;
-use crate::peers::PeerError;
-use crate::peers::Peers;
-use crate::peers::calling_peer_id;
+use crate::peers::{PeerError, Peers, calling_peer_id};
 
 const RETRY: Duration = Duration::from_millis(500);
 /// The retry interval for a peer of an older release, which lacks the service until it is upgraded.

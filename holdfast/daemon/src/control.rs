@@ -2,8 +2,7 @@
 
 use crate::local::LocalNode;
 use crate::orders::Register;
-use crate::peers::forward;
-use crate::peers::{Peers, admit, calling_peer_id};
+use crate::peers::{Peers, admit, calling_peer_id, forward};
 use crate::repair::Repairer;
 use crate::status::Sources;
 use crate::sync::blocking;

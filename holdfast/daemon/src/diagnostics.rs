@@ -10,8 +10,7 @@ use holdfast_proto::diagnostics::{Attempt, ConnectBackAnswer, ConnectBackRequest
 use tonic::{Request, Response, Status};
 
 use crate::local::LocalNode;
-use crate::peers::admit;
-use crate::peers::calling_peer_id;
+use crate::peers::{admit, calling_peer_id};
 
 #[derive(Clone)]
 pub(crate) struct DiagnosticsService(pub(crate) Arc<LocalNode>);

@@ -5,10 +5,7 @@
 
 use crate::local::LocalNode;
 use crate::orders::Register;
-use crate::peers::PeerError;
-use crate::peers::Peers;
-use crate::peers::admit;
-use crate::peers::forward;
+use crate::peers::{PeerError, Peers, admit, forward};
 use holdfast_config::defaults::START_EXTENSION_MAX;
 use holdfast_health::catalog::Finding;
 use holdfast_health::status::{Key, words};

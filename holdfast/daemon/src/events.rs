@@ -10,9 +10,7 @@ use holdfast_proto::events::{ReadRequest, ReadResponse};
 use tonic::{Request, Response, Status};
 
 use crate::live::Live;
-use crate::peers::Client;
-use crate::peers::PeerError;
-use crate::peers::admit;
+use crate::peers::{Client, PeerError, admit};
 
 /// How long a peer holds a request open while it has no new event. With this long polling, an event arrives within
 /// milliseconds.

@@ -54,8 +54,7 @@ mod timeline;
 mod waiting;
 mod wiring;
 
-pub use invitation::Invitation;
-pub use invitation::token_name;
+pub use invitation::{Invitation, token_name};
 
 use anyhow::Context as _;
 use holdfast_config::Config;

@@ -2,12 +2,11 @@
 
 mod local_socket;
 
-use crate::access;
-use crate::events;
 use crate::live::Live;
 use crate::peers::{self, Client};
 use crate::remote::Paced;
 use crate::sync::blocking;
+use crate::{access, events};
 use anyhow::Context as _;
 use holdfast_config::{Config, defaults};
 use holdfast_monitoring::Monitor;

@@ -3,8 +3,7 @@
 
 use crate::local::LocalNode;
 use crate::orders::Register;
-use crate::peers::Peers;
-use crate::peers::within;
+use crate::peers::{Peers, within};
 use crate::sync::blocking;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::control_client::ControlClient;

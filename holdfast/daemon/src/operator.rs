@@ -15,8 +15,7 @@ use tonic::{Request, Response, Status};
 
 use crate::local::LocalNode;
 use crate::orders::Register;
-use crate::peers::Peers;
-use crate::peers::calling_peer_id;
+use crate::peers::{Peers, calling_peer_id};
 
 #[derive(Clone)]
 pub(crate) struct OperatorService {

@@ -18,8 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
 use crate::local::LocalNode;
-use crate::peers::PeerError;
-use crate::peers::Peers;
+use crate::peers::{PeerError, Peers};
 
 const STORED_WITHIN: Duration = Duration::from_secs(2);
 const PEER_WITHIN: Duration = Duration::from_millis(2500);

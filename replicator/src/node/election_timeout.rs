@@ -3,8 +3,7 @@
 //! A follower promises its leader not to vote for one election timeout. The configuration may have a shorter timeout
 //! after a restart, while the leader's lease still follows the old one.
 
-use holdfast_storage::disk::Disk;
-use holdfast_storage::disk::state_file;
+use holdfast_storage::disk::{Disk, state_file};
 use holdfast_storage::error::StoreError;
 
 const FILE: &str = "promise-ms";

@@ -7,8 +7,7 @@
 
 use holdfast_storage::disk::resources::is_shortage;
 use holdfast_storage::error::LogError;
-use holdfast_storage::log::effects;
-use holdfast_storage::log::{HardState, LogEntry};
+use holdfast_storage::log::{HardState, LogEntry, effects};
 use holdfast_storage::types::{LogIndex, Term};
 use raft::eraftpb::{self, ConfState, Entry, EntryType, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};

@@ -19,8 +19,7 @@ mod volume;
 pub mod watch;
 mod watchdog;
 
-pub use resident::lock_code;
-pub use resident::lock_stack;
+pub use resident::{lock_code, lock_stack};
 
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::meta::rocks::Rocks;

@@ -8,12 +8,11 @@ use holdfast_storage::log::Geometry;
 use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::sim::SimMeta;
-use holdfast_storage::open;
-use holdfast_storage::plan;
 use holdfast_storage::plan::op::{Caller, Op};
 use holdfast_storage::store::Store;
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{Ino, LogIndex, Term, Time};
+use holdfast_storage::{open, plan};
 
 const NOW: Now = Now {
     wall: Time { secs: 1, nanos: 0 },

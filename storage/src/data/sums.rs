@@ -4,8 +4,7 @@
 use super::wide;
 use crate::error::StoreError;
 use crate::meta::digest::Digest;
-use crate::meta::key;
-use crate::meta::{Change, Meta};
+use crate::meta::{Change, Meta, key};
 use crate::types::{BLOCK, Ino, MAX_OFFSET};
 use crate::zeros;
 use bytes::Bytes;

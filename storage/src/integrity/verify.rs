@@ -13,9 +13,8 @@
 
 use crate::data::sums::GROUP;
 use crate::error::StoreError;
-use crate::meta::Meta;
-use crate::meta::key;
 use crate::meta::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
+use crate::meta::{Meta, key};
 use crate::types::{BLOCK, Ino};
 use bytes::Bytes;
 use std::collections::HashMap;

@@ -14,11 +14,10 @@ use crate::log::bypass::reclaim;
 use crate::log::{self, Extent, Geometry, Log, Recovered};
 use crate::meta::{Meta, stored_index};
 use crate::resync;
-use crate::store::Store;
-use crate::store::checkpoint;
 use crate::store::clean_stop::{read_clean, unmark_clean};
 use crate::store::identity::{Identity, WITHOUT_BYPASS};
 use crate::store::kept::{KeptState, discard};
+use crate::store::{Store, checkpoint};
 use crate::types::LogIndex;
 use std::sync::Arc;
 

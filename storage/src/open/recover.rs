@@ -5,13 +5,11 @@
 pub use crate::log::last_change::last_change;
 
 use crate::apply::{Applier, Redo};
-use crate::disk::state_file;
-use crate::disk::{Disk, DiskFile, OpenHow};
+use crate::disk::{Disk, DiskFile, OpenHow, state_file};
 use crate::error::StoreError;
 use crate::integrity::repair::{Key, Since};
 use crate::log::{HardState, Log};
-use crate::meta::Meta;
-use crate::meta::key;
+use crate::meta::{Meta, key};
 use crate::open::{self, Opened};
 use crate::resync;
 use crate::store::Store;

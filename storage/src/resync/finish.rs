@@ -6,13 +6,11 @@ use super::target::Target;
 use crate::disk::Disk;
 use crate::error::StoreError;
 use crate::log::{HardState, Log};
-use crate::meta::key;
-use crate::meta::{Change, Meta};
+use crate::meta::{Change, Meta, key};
 use crate::store::ancestry::{Ancestry, Span};
-use crate::store::checkpoint;
-use crate::store::clean_stop;
 use crate::store::entry_hashes::EntryHashes;
 use crate::store::identity::Identity;
+use crate::store::{checkpoint, clean_stop};
 use crate::types::{LogIndex, Term};
 use bytes::Bytes;
 

@@ -6,8 +6,7 @@
 
 use crate::disk::Disk;
 use crate::error::StoreError;
-use crate::log::LogReader;
-use crate::log::effects;
+use crate::log::{LogReader, effects};
 use crate::meta::{Change, Meta};
 use crate::types::LogIndex;
 use bytes::Bytes;

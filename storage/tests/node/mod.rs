@@ -18,9 +18,8 @@ use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open::{self, Opened};
 use holdfast_storage::plan::op::{Caller, Op, Refusal, Reply};
 use holdfast_storage::plan::{self, Planned};
-use holdfast_storage::store::Store;
-use holdfast_storage::store::checkpoint;
 use holdfast_storage::store::identity::Identity;
+use holdfast_storage::store::{Store, checkpoint};
 use holdfast_storage::types::{Ino, LogIndex, Term, Time};
 use std::sync::Arc;
 

@@ -7,8 +7,9 @@ use super::vip_mix::AgentKind;
 use holdfast_proto::control::AgentReport;
 use std::collections::VecDeque;
 use std::time::Duration;
-use vip_agent_core::{AddressEvent, Core, Duty, Event, Outcome, Policy, Seen, UnitPolicy, Verb, VipPolicy};
-use vip_agent_core::{BootMs, Facts, Now, UnixMs};
+use vip_agent_core::{
+    AddressEvent, BootMs, Core, Duty, Event, Facts, Now, Outcome, Policy, Seen, UnitPolicy, UnixMs, Verb, VipPolicy,
+};
 
 /// The kernel state that concerns the agent. The kernel removes the VIP a little after the address's lifetime expires.
 #[derive(Default)]

@@ -4,9 +4,7 @@
 use super::choice::{Chosen, choose, created, touched, write};
 use super::clock::SECOND;
 use super::model::{Change, Files};
-use super::promises::answers_are_linearizable as linearizable;
-use super::promises::holds_are_safe;
-use super::promises::{Timeline, one_writer};
+use super::promises::{Timeline, answers_are_linearizable as linearizable, holds_are_safe, one_writer};
 use super::replica::Sequenced;
 use super::timers;
 use super::world::{What, Whom, World};

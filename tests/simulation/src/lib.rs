@@ -54,14 +54,11 @@ mod vip_mix;
 mod world;
 
 pub use figures::Figures;
-pub use histories::ENUMERATED;
-pub use histories::run as run_history;
-pub use histories::run_text as run_actions;
+pub use histories::{ENUMERATED, run as run_history, run_text as run_actions};
 pub use promises::Broken;
 pub use run::{Outcome, run, run_scenario};
 pub use scenarios::{SCENARIOS, Scenario};
-pub use shrink::shrink;
-pub use shrink::shrink_with;
+pub use shrink::{shrink, shrink_with};
 pub use world::Options;
 
 fn promises_late_ms() -> u64 {

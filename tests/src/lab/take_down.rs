@@ -1,9 +1,8 @@
 //! Takes a lab down. This removes everything that the lab created and nothing else, whatever state the lab was left in.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;

@@ -16,8 +16,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 pub use distance::Distance;
-pub use image::extend as extend_image;
-pub use image::suite;
+pub use image::{extend as extend_image, suite};
 pub use machine::Machine;
 
 use crate::clock::wait_for;

@@ -17,10 +17,9 @@ use crate::common::apart::apart;
 use crate::common::limits::Limited;
 use crate::common::sampler::Sampler;
 use crate::common::{
-    Appender, Held, PATIENCE, Reader, SLACK, assert_records, assert_same, content, lab, pbx, read, ready, seconds,
-    wait_other, write,
+    Appender, Held, PATIENCE, Reader, SLACK, assert_records, assert_same, content, holds_vip, lab, log, pbx, read,
+    ready, seconds, start, stop, wait_logged, wait_other, write, write_synced,
 };
-use crate::common::{holds_vip, log, start, stop, wait_logged, write_synced};
 use holdfast_tests::clock::{now, pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use holdfast_tests::process::ProcessId;

@@ -13,12 +13,10 @@ use std::time::Duration;
 use crate::common::apart::apart;
 use crate::common::delays::assert_nobody_waits;
 use crate::common::disks::{Disk, Disks};
-use crate::common::limits;
 use crate::common::{
-    Appender, PATIENCE, SLACK, assert_records, assert_same, content, lab, pbx, ready, seconds, stop, wait_other,
-    wait_problem,
+    Appender, PATIENCE, SLACK, assert_records, assert_same, content, lab, limits, pbx, ready, seconds, stop,
+    wait_other, wait_problem, write, write_synced,
 };
-use crate::common::{write, write_synced};
 use anyhow::Context as _;
 use holdfast_tests::clock::{now, pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};

@@ -5,8 +5,7 @@ use std::io::{ErrorKind, Read as _};
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
-use crate::binds::Mounts;
-use crate::binds::resolve_parent;
+use crate::binds::{Mounts, resolve_parent};
 
 /// The kernel's limit on symbolic links in one path.
 const LINKS_MAX: usize = 40;

@@ -5,8 +5,7 @@ pub mod files;
 mod systemd;
 
 use std::fs;
-use std::os::unix::fs::FileTypeExt as _;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use crate::{Compose, Unit, UnitControl, Vip};

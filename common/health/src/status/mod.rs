@@ -6,7 +6,7 @@
 //!
 //! Everything here is a pure function of its input, so the commands, the alerts and the web page agree.
 //!
-//! The crate also defines the keys of the *register*, the small key-value store through which the nodes share the
+//! This module also defines the keys of the *register*, the small key-value store through which the nodes share the
 //! operator's orders and other values outside the replicated log.
 
 pub mod absence;
@@ -42,15 +42,11 @@ pub mod why;
 pub mod words;
 
 pub use assess::{assess, daemon_unreachable};
-pub use headline::headline;
-pub use headline::why_ready_is_not_enough;
-pub use json::failover as failover_json;
-pub use json::{json, json_without_daemon, problem as problem_json, snapshot as snapshot_json};
-pub use keys::Key;
-pub use keys::Pair;
-pub use keys::Record;
-pub use ownership::End;
-pub use ownership::Owner;
-pub use ownership::leaving_node;
+pub use headline::{headline, why_ready_is_not_enough};
+pub use json::{
+    failover as failover_json, json, json_without_daemon, problem as problem_json, snapshot as snapshot_json,
+};
+pub use keys::{Key, Pair, Record};
+pub use ownership::{End, Owner, leaving_node};
 pub use problem::{Assessment, Health, Problem};
 pub use readiness::correct_readiness;

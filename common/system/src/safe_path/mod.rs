@@ -6,7 +6,7 @@
 //! 1. A path from the operator or the configuration follows only the links that no other user can have made (`resolve`).
 //! 2. Below the directory that it leads to, the kernel follows no link at all (`RootedPath`).
 //!
-//! `users.clippy.toml` keeps the calls by path out of the crates that use this one.
+//! `users.clippy.toml` keeps the calls by path out of the crates that use this module.
 
 mod node;
 mod open;

@@ -22,17 +22,14 @@ mod upkeep;
 
 pub use download::{check_room, download};
 pub use history::check_current;
-pub use job::Job;
-pub use job::check_releasable;
-pub use job::{Source, check_name, release};
+pub use job::{Job, Source, check_name, check_releasable, release};
 pub use origin::{Backup, Listed, Origin};
 pub(crate) use repository::names_repository;
 pub use repository::{Failed, Repository};
 pub(crate) use site::Site;
 pub use site::SiteFiles;
 pub use standalone::Standalone;
-pub use upkeep::Occasion;
-pub use upkeep::Upkeep;
+pub use upkeep::{Occasion, Upkeep};
 
 /// The name of the snapshot, and so of the directory at the top of each backup.
 pub const SNAPSHOT: &str = holdfast_health::status::jobs::BACKUP;

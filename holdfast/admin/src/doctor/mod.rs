@@ -28,8 +28,7 @@ pub use bundle::Bundle;
 pub use finding::{Report, Status};
 pub use named_files::left_to_operator;
 pub use node::Node;
-pub use site::Lack;
-pub use site::lacks;
+pub use site::{Lack, lacks};
 
 /// Runs every check. `store_path` overrides the configured one, and `wait` is how long to wait for the peers' doctors.
 pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -> Report {

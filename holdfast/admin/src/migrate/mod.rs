@@ -15,9 +15,7 @@ pub mod projects;
 pub(crate) mod users;
 
 pub use data::Data;
-pub use named_files::Common;
-pub use named_files::Need;
-pub use named_files::is_shared;
+pub use named_files::{Common, Need, is_shared};
 
 /// What this node's disk and configuration show about the directory that is to be migrated.
 #[derive(Debug, Clone, Copy, Default)]

@@ -6,8 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use holdfast_admin::backup::{Backup, Listed, Repository, Standalone};
-use holdfast_admin::procedures::Console as _;
-use holdfast_admin::procedures::restore;
+use holdfast_admin::procedures::{Console as _, restore};
 use holdfast_system::escape::printable;
 
 use crate::local::Target;

@@ -3,8 +3,7 @@
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
 use holdfast_admin::error::{Error, Result};
-use holdfast_config::Node;
-use holdfast_config::Priorities;
+use holdfast_config::{Node, Priorities};
 
 /// Parses one node, such as `n1=10.0.0.131`, `n1=10.0.0.131:7500`, `n1=fd00::1`, `n1=[fd00::1]:7500` or
 /// `n1=pbx1.example.com`.

@@ -24,8 +24,7 @@ use holdfast_replicator::AgentFacts;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::register;
 use holdfast_system::clock::unix_ms;
-use parking_lot::Mutex;
-use parking_lot::MutexGuard;
+use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 
 /// The agent's last report, and what the daemon itself has found out about this node's ability to run the PBX.

@@ -3,8 +3,7 @@
 mod health;
 mod restore;
 
-pub(crate) use health::is_shutting_down;
-pub(crate) use health::{record_outcome, server};
+pub(crate) use health::{is_shutting_down, record_outcome, server};
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_health::status::Key;
 use holdfast_host::SETTINGS_FILE;

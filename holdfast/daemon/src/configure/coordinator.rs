@@ -22,9 +22,7 @@ use tonic::{Request, Response, Status};
 use super::participant::{ParticipantService, RELOAD_WAIT_MAX};
 use crate::local::LocalNode;
 use crate::orders::Register;
-use crate::peers::PeerError;
-use crate::peers::Peers;
-use crate::peers::within;
+use crate::peers::{PeerError, Peers, within};
 use crate::sync::blocking;
 
 /// The timeout of a step that only reads or writes the file. Three such steps fit into the time after which a node

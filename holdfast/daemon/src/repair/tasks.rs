@@ -2,11 +2,9 @@
 
 use super::Repairer;
 use super::repairer::READER_WAITS;
-use holdfast_replicator::integrity::compare_digests;
-use holdfast_replicator::integrity::{Damage, Environment as _, verify_with_peers, watch_unverified};
+use holdfast_replicator::integrity::{Damage, Environment as _, compare_digests, verify_with_peers, watch_unverified};
 use holdfast_storage::meta::Meta as _;
-use holdfast_storage::types::BLOCK;
-use holdfast_storage::types::LogIndex;
+use holdfast_storage::types::{BLOCK, LogIndex};
 use holdfast_system::clock::unix_ms;
 use std::sync::Arc;
 use std::time::Duration;

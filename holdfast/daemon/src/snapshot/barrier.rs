@@ -7,9 +7,7 @@
 use super::directories;
 use crate::integrity::Integrity;
 use crate::local::LocalNode;
-use crate::peers::Peers;
-use crate::peers::calling_peer_id;
-use crate::peers::within;
+use crate::peers::{Peers, calling_peer_id, within};
 use bytes::Bytes;
 use holdfast_proto::control::CheckRequest;
 use holdfast_proto::control::check_event::Event;

@@ -1,10 +1,9 @@
 //! The `Snapshots` service, and the task that owns a snapshot from the request to its removal.
 
-use super::Context;
-use super::barrier;
 use super::once::{self, Turn};
 use super::registry::{Entry, Reservation, Stop, check_name};
 use super::view::{Preserved, View};
+use super::{Context, barrier};
 use holdfast_proto::snapshot::create_event::Event;
 use holdfast_proto::snapshot::snapshots_server::{Snapshots, SnapshotsServer};
 use holdfast_proto::snapshot::{

@@ -11,8 +11,7 @@ pub(crate) mod expired;
 mod hold;
 mod remove;
 
-pub use expired::Stuck;
-pub use expired::Survey;
+pub use expired::{Stuck, Survey};
 pub use hold::{Edited, HoldEdit};
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -19,11 +19,8 @@ pub mod tls;
 pub use greeting::{Speaker, agreed};
 pub(crate) use incoming::listen;
 pub(crate) use outgoing::Outgoing;
-pub use pacing::RateLimit;
-pub use pacing::set_rate;
-pub use retired::RetiredKeys;
-pub use retired::key_fingerprint;
-pub use retired::retirement;
+pub use pacing::{RateLimit, set_rate};
+pub use retired::{RetiredKeys, key_fingerprint, retirement};
 
 use crate::id::NodeId;
 use crate::node::lineage::Lineage;

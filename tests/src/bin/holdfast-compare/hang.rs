@@ -3,8 +3,7 @@
 //! `SIGSTOP` will not do, because `systemctl stop` sends `SIGCONT` and so cures the hang. A process that its tracer has
 //! stopped obeys no signal but `SIGKILL`.
 
-use std::fs;
-use std::io;
+use std::{fs, io};
 
 use anyhow::{Context, Result};
 

@@ -3,11 +3,10 @@
 //! A *bind* is a directory in a unit's `binds`. Each node has it as a real local directory, and the active node mounts
 //! the same path below Holdfast's mount over it. See `docs/migrate.md`.
 
-use std::fs;
-use std::io;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use holdfast_config::binds::{Mounts, detach, detach_dead, resolve_parent, write_list};
 use holdfast_config::preflight::files::is_linked;

@@ -10,7 +10,7 @@ use crate::status::view::Cluster;
 use crate::status::why::Explanation;
 use crate::status::{assess, correct_readiness, headline};
 
-const FILE: &str = "src/tests/recorded.txt";
+const FILE: &str = "src/status/tests/recorded.txt";
 
 fn describe(mut scene: Scene, text: &mut String) {
     correct_readiness(&mut scene.0);
