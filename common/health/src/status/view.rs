@@ -1,4 +1,4 @@
-//! A view of the daemon's `ClusterStatus`, with the queries that the rest of this crate needs.
+//! A view of the daemon's `ClusterStatus`, with the queries that the rest of `status` needs.
 //!
 //! The daemon that was *asked* returns its own status and the last one that it has received from each peer. A peer's
 //! status is current only if that peer is `reachable`. The queries here keep current facts apart from last known ones.
