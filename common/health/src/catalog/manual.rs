@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_the_current_list() {
-        let page = std::fs::read_to_string("../../../docs/problems.md").unwrap();
+        let page = std::fs::read_to_string("../../docs/problems.md").unwrap();
         assert!(with_problem_list(&page).unwrap() == page, "run `make docs`");
     }
 
