@@ -7,10 +7,10 @@ use anyhow::{Result, anyhow, ensure};
 use holdfast_config::Config;
 use holdfast_host::procedures::{Files, Request};
 use holdfast_monitoring::clock::Stopwatch;
-use holdfast_proto::control::ClusterStatus;
+use holdfast_proto::control::{Classes, ClusterStatus, ListClassesRequest};
 use holdfast_proto::failover::DrillResult;
 
-use crate::client::{Daemon, block_on};
+use crate::client::{ANSWER_WITHIN, Daemon, block_on};
 use crate::outcome::{POLL, State, Waiter};
 use crate::runner::ABORTED;
 use crate::{Observer, error};
@@ -62,6 +62,17 @@ impl Context<'_> {
 
     pub(super) fn status(&self) -> Result<ClusterStatus> {
         Ok(block_on(async { self.daemon().await?.cluster().await })?)
+    }
+
+    /// Asks the daemon which directories have which class, such as `recordings`.
+    pub(super) fn classes(&self) -> Result<Classes> {
+        block_on(async {
+            let daemon = self.daemon().await?;
+            let mut client = daemon.client();
+            Ok(daemon
+                .answer(ANSWER_WITHIN, client.list_classes(ListClassesRequest {}))
+                .await?)
+        })
     }
 
     pub(super) fn say(&self, line: &str) {

@@ -415,6 +415,7 @@ impl Job {
     /// Imports the data in two passes while the PBX runs. The second copies only the changes, so it shows how long the
     /// final pass will take.
     fn import(&mut self, cx: &Context<'_>) -> Result<()> {
+        super::late_classes::apply(cx, &self.data)?;
         self.data.create_parents(&self.mount)?;
         let mut findings = String::new();
         for _ in 0..2 {

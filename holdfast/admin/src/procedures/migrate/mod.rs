@@ -6,6 +6,7 @@
 
 mod conversion;
 mod job;
+mod late_classes;
 mod own_jobs;
 mod steps;
 

@@ -9,7 +9,7 @@ use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 use rustix::fs::RenameFlags;
 
-use super::download::{Download, classes};
+use super::download::Download;
 use crate::backup::{Backup, Repository};
 use crate::procedures::Context;
 use crate::restore::marker::active_here;
@@ -65,7 +65,7 @@ impl Get<'_> {
             file_system: self.file_system,
         };
         let fetch = || {
-            let files = download.run(cx, &Rules::new(&classes(cx)?, true, selection), &to, &work)?;
+            let files = download.run(cx, &Rules::new(&cx.classes()?, true, selection), &to, &work)?;
             ensure!(files.join(&relative).find()?.is_some(), "it was purged or has expired");
             // An SQLite database comes with its journal.
             let parent = files.join(relative.with_file_name(""));

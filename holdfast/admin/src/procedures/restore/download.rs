@@ -5,13 +5,12 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_monitoring::clock::Clock;
-use holdfast_proto::control::{Classes, ClusterStatus, ListClassesRequest};
+use holdfast_proto::control::ClusterStatus;
 use holdfast_recordings::deletions::KEPT_FOR_MS;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 
 use crate::backup::{self, Backup, Repository, deleted::Filter};
-use crate::client::{ANSWER_WITHIN, block_on};
 use crate::procedures::Context;
 use crate::restore::Rules;
 
@@ -62,14 +61,4 @@ pub(super) fn work_directory(parent: &Path, status: &ClusterStatus, mount: &Root
         "--work-dir must be outside the mount"
     );
     Ok(parent.join(format!("holdfast-restore-{:.8}-{}", status.cluster_id, status.asked)))
-}
-
-/// Asks the daemon which directories have which class, such as `recordings`.
-pub(super) fn classes(cx: &Context<'_>) -> Result<Classes> {
-    block_on(async {
-        let daemon = cx.daemon().await?;
-        Ok(daemon
-            .answer(ANSWER_WITHIN, daemon.client().list_classes(ListClassesRequest {}))
-            .await?)
-    })
 }

@@ -19,7 +19,7 @@ use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 use serde::{Deserialize, Serialize};
 
-use super::download::{Download, classes, work_directory};
+use super::download::{Download, work_directory};
 use crate::backup::{Repository, Site, check_room, checksums, deleted::Filter};
 use crate::client::block_on;
 use crate::procedures::Context;
@@ -147,7 +147,7 @@ impl Job {
         let work = work_directory(parent.unwrap_or(WORK_DIR.as_ref()), status, mount)?;
         self.classes = Site::classes(repository, backup)?.selected(&marker.selection, mount);
         let rules = Rules::new(
-            &self.classes.over(&classes(cx)?),
+            &self.classes.over(&cx.classes()?),
             !marker.delete_newer_recordings,
             marker.selection.clone(),
         );
@@ -211,7 +211,7 @@ impl Job {
             backup: &files.with_context(|| format!("opening {}", escape::path(&self.files)))?,
             mount,
             rules: &Rules::new(
-                &self.classes.over(&classes(cx)?),
+                &self.classes.over(&cx.classes()?),
                 !marker.delete_newer_recordings,
                 marker.selection.clone(),
             ),
@@ -232,7 +232,7 @@ impl Job {
         marker.copying = true;
         marker.procedure = self.marker.procedure.clone();
         marker.write(mount)?;
-        self.classes.apply(&comparison, &classes(cx)?, cx.console)?;
+        self.classes.apply(&comparison, &cx.classes()?, cx.console)?;
         comparison.copy(&plan, excluded, &marker.set_aside, cx.console)?;
         // Removing the marker lets the PBX start, so it comes last.
         checksums::ensure_unchanged(comparison.backup)?;

@@ -21,7 +21,7 @@ use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 
 pub use self::copy::Get;
-use self::download::{Download, classes, work_directory};
+use self::download::{Download, work_directory};
 pub(super) use self::job::Job;
 use super::session::Session;
 use super::{Context, Ended, record};
@@ -95,7 +95,7 @@ impl Restore<'_> {
         // Download the backup, show what would change, and check that the mount has room.
         let delete_newer_recordings =
             self.delete_newer_recordings || resumed.is_some_and(|marker| marker.delete_newer_recordings);
-        let present_classes = classes(cx)?;
+        let present_classes = cx.classes()?;
         let saved_classes = Site::classes(self.repository, &backup)?.selected(&selection, &mount);
         let classes = saved_classes.over(&present_classes);
         let rules = Rules::new(&classes, !delete_newer_recordings, selection);
