@@ -80,6 +80,13 @@ pub fn apply_below(top: &RootedPath, class: &str, own: &HashSet<u64>, observer: 
         let apply = |node: Node| match node.metadata()? {
             found if found.is_dir() && own.contains(&found.ino()) => Ok(0),
             found if found.is_dir() => change(&node, None).and_then(|()| walk.enter(&path)).map(|()| 1),
+            // This spares a repeated walk the replicated writes.
+            _ if node
+                .attribute(CLASS)
+                .is_ok_and(|own| own.as_deref() == Some(class.as_bytes())) =>
+            {
+                Ok(1)
+            }
             // A file keeps the class of the directory in which it was created, which may be another one, so its class
             // is set explicitly.
             _ => change(&node, Some(class)).map(|()| 1),

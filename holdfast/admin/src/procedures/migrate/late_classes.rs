@@ -15,7 +15,7 @@ use crate::classes;
 use crate::migrate::Data;
 use crate::procedures::Context;
 
-/// Leaves the directories alone that have a class of their own, or that the cluster serves already.
+/// Leaves the directories alone that have another class of their own, or that the cluster serves already.
 pub(super) fn apply(cx: &Context<'_>, data: &Data) -> Result<()> {
     let config = cx.config()?;
     let served = binds(&config.units);
@@ -32,11 +32,16 @@ pub(super) fn apply(cx: &Context<'_>, data: &Data) -> Result<()> {
     // A directory precedes those below it, so their classes win.
     for rule in config.classes.iter().filter(|rule| is_imported(&rule.path)) {
         let directory = mount.join(&rule.path);
-        let has_class = given.iter().any(|given| given.path == escape::path(&rule.path));
-        if !has_class && directory.metadata().is_ok_and(|found| found.is_dir()) {
-            directory.node()?.set_attribute(classes::CLASS, rule.class.as_bytes())?;
-            classes::apply_below(&directory, &rule.class, &own, cx.console)?;
+        if !directory.metadata().is_ok_and(|found| found.is_dir()) {
+            continue;
         }
+        match given.iter().find(|given| given.path == escape::path(&rule.path)) {
+            None => directory.node()?.set_attribute(classes::CLASS, rule.class.as_bytes())?,
+            Some(given) if given.class != rule.class => continue,
+            // The command that has given the class may have been killed before it reached all the contents.
+            Some(_) => {}
+        }
+        classes::apply_below(&directory, &rule.class, &own, cx.console)?;
     }
     Ok(())
 }
