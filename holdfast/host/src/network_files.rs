@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, bail};
 
 use self::edit::{Format, assigns};
+pub(crate) use self::reload::is_remembered;
 pub use self::removal::{editable_files, remove_vips};
 use crate::files::entries;
 use crate::{output, shell_line};

@@ -90,6 +90,16 @@ pub fn with_jails(config: &Config, jails: &Result<Jails>) -> Vec<Notice> {
                         .notice(format!("{file} gives this node the VIP {} at every boot", vip.address))
                 }),
         );
+        if network_files::is_remembered(vip.address) {
+            found.push(Notice {
+                subject: vip.address.to_string(),
+                advice: "Drain that node with `holdfast node drain`, and reboot it.".to_owned(),
+                ..Kind::VipInNetworkFile.notice(format!(
+                    "until the next boot, the network manager gives this node the VIP {} whenever its link comes back",
+                    vip.address
+                ))
+            });
+        }
     }
     let fault = match jails {
         Ok(jails) => jails.fault(config),

@@ -1,17 +1,42 @@
 //! Makes the running network manager forget a VIP that has left its files. It would otherwise add the VIP again whenever
 //! the link comes back.
 //!
-//! A reload takes the addresses away that are in no file, including the agent's VIP. It may also renew a DHCP lease from
-//! the start, and reset the links of a bond.
+//! A reload takes the addresses away that are in no file, including the agent's VIP. It may reset the links of a bond.
+//! systemd-networkd also gives a DHCP lease up, and the server has no address until DHCP answers again. Where that rules
+//! a reload out, status reports the VIP until the next boot.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 
 use super::edit::Format;
 use super::{assigning, is_leased, text_of};
 use crate::preflight::network::interfaces;
-use crate::{output, run};
+use crate::{output, run, services};
+
+/// This file exists from the edit of a network file until its reload. A boot empties /run, and so ends it too.
+fn marker(vip: IpAddr) -> PathBuf {
+    format!("/run/holdfast/not-reloaded-{vip}").into()
+}
+
+/// Returns true if the network manager still has a VIP that has left its files.
+pub(crate) fn is_remembered(vip: IpAddr) -> bool {
+    marker(vip).exists()
+}
+
+pub(super) fn set_remembered(vip: IpAddr, is_so: bool) -> Result<()> {
+    let file = marker(vip);
+    if is_so {
+        services::write_file(&file, "", 0o644)?;
+    } else if file.exists() {
+        let removed = RootedPath::entry(&file).and_then(|file| file.remove_file());
+        removed.with_context(|| format!("removing {}", escape::path(&file)))?;
+    }
+    Ok(())
+}
 
 /// The running program that has configured an interface from its files.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use holdfast_config::{Config, Vip, VipAddress, atomic_file, same_network, text};
 use holdfast_system::escape;
 
 use super::edit::{self, Format};
-use super::reload::Manager;
+use super::reload::{Manager, set_remembered};
 use super::{assigning, cloud_init, is_leased, shown};
 use crate::preflight::network::interfaces;
 use crate::{compared, is_in_servers_network, run, services};
@@ -38,6 +38,7 @@ pub fn remove_vips(config: &Config, vips: &Vip, may_interrupt: bool) -> Result<V
     let mut notes = Vec::new();
     let mut reloads = Vec::new();
     let mut replaced = Vec::new();
+    let mut reloaded_vips = Vec::new();
     for vip in vips.addresses() {
         for edit in edits(config, vips, &vip) {
             let name = escape::path(&edit.file);
@@ -50,6 +51,9 @@ pub fn remove_vips(config: &Config, vips: &Vip, may_interrupt: bool) -> Result<V
                 ));
                 continue;
             }
+            if edit.manager.is_some() {
+                set_remembered(vip.address, true)?;
+            }
             let kept = replace(config, &edit).with_context(|| format!("removing the VIP from {name}"))?;
             notes.push(format!(
                 "Removed {} from {name}. The old file is {}.",
@@ -60,22 +64,28 @@ pub fn remove_vips(config: &Config, vips: &Vip, may_interrupt: bool) -> Result<V
                 Some(manager) => {
                     reloads.push((manager, edit.format));
                     replaced.push((edit.file, kept));
+                    reloaded_vips.push(vip.address);
                 }
                 None if edit.manager.is_some() => notes.push(format!(
-                    "That takes effect at the next boot, because a reload of the network could take {own} away."
+                    "That takes effect at the next boot, because a reload of the network could take {own} away. \
+                     Status reports it until then."
                 )),
                 None => {}
             }
         }
     }
     reloads.dedup();
-    if let Err(error) = reloads.iter().try_for_each(|(manager, format)| manager.reload(*format)) {
+    let outcome = reloads.iter().try_for_each(|(manager, format)| manager.reload(*format));
+    if outcome.is_err() {
         // The manager still has the VIP, and may refuse the new files at boot too. The old ones keep that in status.
         for (file, kept) in replaced.iter().rev() {
             atomic_file::rewrite(file, &text::read_bytes(kept)?)?;
         }
-        return Err(error.context("the network files keep the VIP, because their reload failed"));
     }
+    for vip in reloaded_vips {
+        set_remembered(vip, false)?;
+    }
+    outcome.context("the network files keep the VIP, because their reload failed")?;
     if is_in_servers_network() {
         notes.extend(cloud_init::turn_secondary_addresses_off(Path::new("/"), vips)?);
     }
