@@ -5,9 +5,12 @@ use std::path::{Path, PathBuf};
 use holdfast_config::text;
 use holdfast_proto::control::SharedFile;
 
+use crate::files::entries;
 use crate::{SETTINGS_FILE, output};
 
 const HOME: &str = "/root";
+/// A file of the cluster gets this suffix on a server that has its own file of that name.
+const UNUSED: &str = ".holdfast-unused";
 
 /// Returns the argument with which restic has ssh reach this repository, or `None` if that is not one of SFTP.
 fn destination(repository: &str) -> Option<String> {
@@ -35,6 +38,36 @@ pub fn files(config_file: &Path) -> Vec<SharedFile> {
         .and_then(|repository| destination(&repository))
         .and_then(|server| output(&["ssh", "-G", "--", &server]).ok())
         .map_or_else(Vec::new, |options| named_by(&options, HOME.as_ref()))
+}
+
+/// Gives a file of the cluster another name, and returns true, if this server has its own version. That version is not
+/// replaced, because root may need it for other hosts.
+pub fn yield_to_own(file: &mut SharedFile) -> bool {
+    let differs =
+        file.path.contains("/.ssh/") && text::read_bytes(file.path.as_ref()).is_ok_and(|own| file.contents != own);
+    if differs {
+        file.path += UNUSED;
+    }
+    differs
+}
+
+/// Returns the files that `yield_to_own` has renamed. Status reports them until the operator puts them in place, or
+/// until `holdfast backup setup` has shown that this server reaches the repository without them.
+pub fn unused(config_file: &Path) -> Vec<PathBuf> {
+    match config_file == Path::new(holdfast_config::defaults::CONFIG_FILE) {
+        true => unused_in(HOME.as_ref()),
+        false => Vec::new(),
+    }
+}
+
+fn unused_in(home: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::from_iter(entries(&home.join(".ssh")));
+    found.retain(|path| {
+        let own = path.to_str().and_then(|path| path.strip_suffix(UNUSED));
+        own.is_some_and(|own| Path::new(own).exists())
+    });
+    found.sort();
+    found
 }
 
 fn repository(settings: &str) -> Option<String> {
@@ -111,6 +144,23 @@ mod tests {
         }
         let found = named_by("identityfile ~/.ssh/absent\nidentityfile ~/.ssh/backup\n", home.path());
         assert_eq!(found, [private(&home.path().join(".ssh/backup"), "backup".into())]);
+    }
+
+    #[test]
+    fn a_key_that_does_not_replace_the_servers_own_stays_known() {
+        let home = tempfile::tempdir().unwrap();
+        let path = |name: &str| home.path().join(".ssh").join(name);
+        std::fs::create_dir(path("")).unwrap();
+        std::fs::write(path("other"), "own").unwrap();
+        std::fs::write(path("same"), "cluster").unwrap();
+        let mut files = ["other", "same", "new"].map(|name| private(&path(name), "cluster".into()));
+        assert_eq!(files.each_mut().map(yield_to_own), [true, false, false]);
+        crate::files::install(&home.path().join("holdfast"), &files, &mut Vec::new()).unwrap();
+        assert_eq!(text::read(&path("other")).unwrap(), "own");
+        let copy = path(&format!("other{UNUSED}"));
+        assert_eq!(unused_in(home.path()), std::slice::from_ref(&copy));
+        std::fs::rename(copy, path("other")).unwrap();
+        assert!(unused_in(home.path()).is_empty());
     }
 
     #[test]

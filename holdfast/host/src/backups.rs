@@ -7,11 +7,12 @@ use anyhow::{Context as _, Result, ensure};
 use holdfast_config::preflight::files::find_program;
 use holdfast_proto::setup::backup_settings::Stage;
 use holdfast_proto::setup::{BackupSettings, BackupsSetUp};
+use holdfast_system::safe_path::RootedPath;
 use holdfast_system::{Limit, Program, escape, systemctl};
 
 use crate::files::SYSTEMD;
 use crate::services::write_file;
-use crate::{ANSWER_WITHIN, SETTINGS_FILE};
+use crate::{ANSWER_WITHIN, SETTINGS_FILE, backup_key};
 
 pub const PASSWORD_FILE: &str = "backup.password";
 const TIMER: &str = "holdfast-backup.timer";
@@ -104,6 +105,11 @@ pub fn set_up(config_file: &Path, settings: &BackupSettings) -> Result<BackupsSe
                 .clone_into(&mut answer.repository_id);
         }
         Stage::Install => {
+            // This node has passed the test with its own SSH files.
+            for copy in backup_key::unused(config_file) {
+                let removed = RootedPath::entry(&copy).and_then(|copy| copy.remove_file());
+                removed.with_context(|| format!("removing {}", escape::path(&copy)))?;
+            }
             let password = config_file.with_file_name(PASSWORD_FILE);
             let text = settings.text.clone() + &assignment("RESTIC_PASSWORD_FILE", &password.to_string_lossy())?;
             let kept = [

@@ -4,8 +4,7 @@
 use std::ffi::OsString;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_config::text;
-use holdfast_host::migration;
+use holdfast_host::{backup_key, migration};
 use holdfast_proto::control::SharedFile;
 use holdfast_system::escape;
 use serde::{Deserialize, Serialize};
@@ -65,17 +64,16 @@ impl Job {
     pub fn run(mut self, cx: &Context<'_>) -> Result<Ended> {
         let session = Session::open(cx, NAME)?;
         session.undo_earlier()?;
-        self.created = setup::missing(cx, &self.files);
-        // No file is replaced. A key or the SSH settings of this server may have the name of those for the backups.
-        for file in self.files.iter().filter(|file| file.path.contains("/.ssh/")) {
-            if text::read_bytes(file.path.as_ref()).is_ok_and(|own| file.contents != own) {
+        for file in &mut self.files {
+            let own = escape::path(&file.path);
+            if backup_key::yield_to_own(file) {
                 cx.say(&format!(
-                    "WARNING: this server keeps its own {}, which differs from the cluster's. If the backups need that \
-                     file, repeat `holdfast backup setup`, which tests every node.",
+                    "This server keeps its own {own}. The cluster's, for the backups, becomes {}, which status reports.",
                     escape::path(&file.path)
                 ));
             }
         }
+        self.created = setup::missing(cx, &self.files);
         session.begin(
             procedure(),
             record::Job::Join(self),

@@ -6,20 +6,62 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_health::status::Key;
-use holdfast_health::status::sameness::{self, PortWatch, ServerWatch, Settings};
+use holdfast_health::status::sameness::{self, JobPart, PortWatch, ServerWatch, Settings};
+use holdfast_host::{backup_key, jobs};
 use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, Notice};
 use holdfast_system::clock::boottime_ms;
+use holdfast_system::escape;
+use tokio::sync::watch;
 
 use crate::agent::AgentLink;
 use crate::local::LocalNode;
 use crate::orders::Register;
+use crate::sync::blocking;
 
 /// The longest pause between two steps. A change of the register, such as `holdfast clear`, causes a step at once.
 const EVERY: Duration = Duration::from_secs(1);
+/// This is well below the time for which a difference must last to be reported.
+const FILES_EVERY: Duration = Duration::from_secs(3);
+
+/// The settings that the daemon reads itself.
+struct Files {
+    jobs: BTreeSet<JobPart>,
+    unused_ssh_files: Vec<String>,
+}
 
 pub(crate) async fn watch_sameness(local: Arc<LocalNode>, agent: Arc<AgentLink>, register: Arc<Register>) {
+    // The first reading may take seconds, for which the comparison of the ports must not wait.
+    let (sender, files) = watch::channel(None);
+    tokio::join!(read_files(&local, sender), compare(&local, &agent, &register, files));
+}
+
+async fn read_files(local: &LocalNode, result: watch::Sender<Option<Files>>) {
+    let mut inventory = jobs::Inventory::default();
+    loop {
+        let current = local.live.current();
+        let read = move || {
+            let config = current.edited.as_ref().unwrap_or(&current.config);
+            let files = Files {
+                jobs: match config.units.is_empty() || config.never_serves() {
+                    true => BTreeSet::new(),
+                    false => inventory.read(config),
+                },
+                unused_ssh_files: backup_key::unused(&config.file).iter().map(escape::path).collect(),
+            };
+            (Some(files), inventory)
+        };
+        let files;
+        (files, inventory) = blocking(read).await.unwrap_or_default();
+        if files.is_some() {
+            result.send_replace(files);
+        }
+        next_turn(FILES_EVERY).await;
+    }
+}
+
+async fn compare(local: &LocalNode, agent: &AgentLink, register: &Register, files: watch::Receiver<Option<Files>>) {
     let node = &local.node().name;
     let mut changes = register.changes();
     let mut server_watch = ServerWatch::default();
@@ -40,7 +82,12 @@ pub(crate) async fn watch_sameness(local: Arc<LocalNode>, agent: Arc<AgentLink>,
         let servers = local.servers();
 
         let mut alarm = None;
-        if let Some(settings) = settings.clone().filter(|_| servers.contains(node)) {
+        // A step without the files would end the acceptance of their differences.
+        if let Some(mut settings) = settings.clone().filter(|_| servers.contains(node))
+            && let Some(files) = &*files.borrow()
+        {
+            settings.jobs = Some(files.jobs.clone());
+            settings.unused_ssh_files.clone_from(&files.unused_ssh_files);
             let value =
                 register.inspect(|orders| server_watch.step(now_ms, orders, &servers, node, settings, is_serving));
             register.set_value(Key::Server(node), value);

@@ -3,6 +3,7 @@
 //! The guarded lines of a crontab arrive as `/etc/cron.d/holdfast-NAME`, so that the other server's own crontabs keep
 //! their jobs and variables. Scripts and the files of timers arrive under their own names, unless those exist. A
 //! job is scheduled there only if all its files have arrived, and if it is safe by that server's own files too.
+//! Status reports what has not arrived, by `inventory`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -30,6 +31,8 @@ pub(super) struct Guarded {
     pub files: BTreeSet<PathBuf>,
     /// The names of the enabled timers.
     pub timers: BTreeSet<String>,
+    /// Every path that those jobs may mean.
+    pub named: BTreeSet<PathBuf>,
     /// Some guarded job stays on this server.
     has_local: bool,
 }
@@ -44,6 +47,7 @@ impl Server {
                 found.has_local |= usage.is_guarded && !is_copied;
                 if is_copied {
                     found.files.extend(usage.needs.into_iter().chain(own));
+                    found.named.extend(usage.named);
                 }
                 is_copied
             };

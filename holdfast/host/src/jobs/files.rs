@@ -17,9 +17,9 @@ use holdfast_system::{escape, links, mounts, transient};
 
 use super::text::values;
 use crate::files::entries;
-use crate::run;
+use crate::{output, run};
 
-pub(super) const CRONTAB: &str = "etc/crontab";
+const CRONTAB: &str = "etc/crontab";
 pub(super) const CRON_D: &str = "etc/cron.d";
 /// The directories of systemd's units. A file in an earlier one hides that in a later one.
 const SYSTEMD: [&str; 4] = [
@@ -28,6 +28,10 @@ const SYSTEMD: [&str; 4] = [
     "usr/lib/systemd/system",
     "lib/systemd/system",
 ];
+/// The directories of the units that every user's own systemd reads.
+const OF_ALL_USERS: [&str; 3] = ["etc/systemd/user", "usr/local/lib/systemd/user", "usr/lib/systemd/user"];
+/// The directories of units below a user's home.
+const OF_ONE_USER: [&str; 2] = [".config/systemd/user", ".local/share/systemd/user"];
 const PERIODS: [&str; 5] = ["hourly", "daily", "weekly", "monthly", "yearly"];
 const PERSONAL: [&str; 2] = ["var/spool/cron/crontabs", "var/spool/cron"];
 const BYTES_MAX: u64 = 256 << 10;
@@ -91,8 +95,10 @@ pub(super) struct Disk {
     /// The devices, and the shares, which may hang. Nothing there is looked at.
     foreign: Vec<PathBuf>,
     passwd: String,
+    /// True if not even a schedule is read from those places.
+    is_strict: bool,
     /// The answers of dpkg so far.
-    packaged: RefCell<BTreeMap<PathBuf, bool>>,
+    pub packaged: RefCell<BTreeMap<PathBuf, bool>>,
 }
 
 impl Disk {
@@ -106,10 +112,38 @@ impl Disk {
         Self {
             foreign: shares.into_iter().map(|mount| mount.point).chain(devices).collect(),
             passwd: read(&root.join("etc/passwd")).unwrap_or_default(),
+            is_strict: false,
             packaged: RefCell::default(),
             root,
             replicated,
         }
+    }
+
+    /// Looks at nothing on Holdfast's own mounts from now on. A daemon that dies during a request to its own mount would
+    /// wait for the answer for ever. It also makes the active node see what a standby sees.
+    pub(super) fn avoid_own_mounts(&mut self) {
+        let own = mounts::own()
+            .unwrap_or_default()
+            .into_iter()
+            .filter(|mount| mount.is_holdfast());
+        self.foreign
+            .extend(own.map(|mount| mount.point).chain(self.replicated.clone()));
+        self.is_strict = true;
+    }
+
+    fn may_open(&self, path: &Path) -> bool {
+        !self.is_strict || self.is_local(path)
+    }
+
+    fn entries(&self, directory: &Path) -> Vec<PathBuf> {
+        match self.may_open(directory) {
+            true => entries(directory).collect(),
+            false => Vec::new(),
+        }
+    }
+
+    fn file(&self, path: PathBuf) -> Option<File> {
+        self.may_open(&path).then(|| File::read(path))?
     }
 
     pub(super) fn is_replicated(&self, path: &Path) -> bool {
@@ -140,18 +174,29 @@ impl Disk {
         account?.split(':').nth(5)
     }
 
-    /// /etc/crontab comes from a package, but is there to be edited.
+    /// Returns true for a file of a package. One that the site has edited, such as /etc/cron.d/rsnapshot, is the site's.
     pub(super) fn is_packaged(&self, file: &Path) -> bool {
         let ask = || {
+            if !is_in_system(file) {
+                return self.is_unedited(file).unwrap_or(false);
+            }
             // dpkg knows a file in /usr/lib or /usr/bin either with or without the /usr.
-            let path = file.to_string_lossy();
-            let pattern = match is_in_system(file) {
-                true => format!("*{}", path.trim_start_matches("/usr")),
-                false => path.into_owned(),
-            };
-            file != self.root.join(CRONTAB) && run(&["dpkg-query", "--search", &pattern]).is_ok()
+            let pattern = format!("*{}", file.to_string_lossy().trim_start_matches("/usr"));
+            run(&["dpkg-query", "--search", &pattern]).is_ok()
         };
         *self.packaged.borrow_mut().entry(file.to_owned()).or_insert_with(ask)
+    }
+
+    /// Has dpkg compare a file with its package's checksum. Returns `None` if no package has the file.
+    fn is_unedited(&self, file: &Path) -> Option<bool> {
+        let path = format!("/{}", file.strip_prefix(&self.root).ok()?.to_str()?);
+        let database = self.root.join("var/lib/dpkg");
+        let found = output(&["dpkg-query", "--admindir", database.to_str()?, "--search", &path]).ok()?;
+        // The line `PACKAGE, PACKAGE: PATH` follows any lines about diversions.
+        let package = found.lines().last()?.split([',', ' ']).next()?.trim_end_matches(':');
+        // Each changed file has a line such as `??5?????? c PATH`.
+        let changed = output(&["dpkg", "--root", self.root.to_str()?, "--verify", package]).ok()?;
+        Some(!changed.lines().any(|line| line.ends_with(&format!(" {path}"))))
     }
 }
 
@@ -167,11 +212,11 @@ impl File {
 }
 
 /// Returns the files of a directory whose names count, in the order of those names.
-fn files_in(directory: &Path, counts: fn(&str) -> bool) -> impl Iterator<Item = File> + use<> {
-    let mut paths = Vec::from_iter(entries(directory));
+fn files_in(disk: &Disk, directory: &Path, counts: fn(&str) -> bool) -> Vec<File> {
+    let mut paths = disk.entries(directory);
     paths.retain(|path| !transient::is_name(path) && counts(&name_of(path)));
     paths.sort();
-    paths.into_iter().filter_map(File::read)
+    paths.into_iter().filter_map(|path| disk.file(path)).collect()
 }
 
 /// cron and run-parts ignore a file with any other name, such as `job.disabled`.
@@ -192,6 +237,8 @@ pub(super) struct Timer {
     pub name: String,
     pub service: String,
     pub is_enabled: bool,
+    /// The user whose own systemd runs the timer. The name is empty if that can be any user.
+    pub user: Option<String>,
     /// The timer's own file and drop-ins.
     pub schedule: Vec<File>,
     /// The file and the drop-ins of its service. There is at least one.
@@ -199,15 +246,16 @@ pub(super) struct Timer {
 }
 
 impl Timer {
-    fn read(disk: &Disk, name: String, is_enabled: bool) -> Option<Self> {
-        let schedule = unit_files(disk, &name);
+    fn read(disk: &Disk, directories: &[PathBuf], name: String, is_enabled: bool, user: Option<&str>) -> Option<Self> {
+        let schedule = unit_files(disk, directories, &name);
         let named = schedule.iter().flat_map(|file| values(&file.text, "Unit")).last();
         let service = named.map_or_else(|| name.replace(".timer", ".service"), str::to_owned);
-        let commands = unit_files(disk, &service);
+        let commands = unit_files(disk, directories, &service);
         (!commands.is_empty()).then_some(Self {
             name,
             service,
             is_enabled,
+            user: user.map(str::to_owned),
             schedule,
             commands,
         })
@@ -225,49 +273,75 @@ fn unit_directories(root: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Returns the site's own files of a unit, including those of its template.
-fn unit_files(disk: &Disk, unit: &str) -> Vec<File> {
+fn unit_files(disk: &Disk, directories: &[PathBuf], unit: &str) -> Vec<File> {
     let template = unit.split_once('@').zip(unit.rsplit_once('.'));
     let template = template.map(|((stem, _), (_, kind))| format!("{stem}@.{kind}"));
     let is_drop_in = |name: &str| name.ends_with(".conf") && !name.starts_with("holdfast-");
     let mut found = Vec::new();
     for name in template.as_deref().into_iter().filter(|it| *it != unit).chain([unit]) {
-        let mut candidates = unit_directories(&disk.root).map(|directory| directory.join(name));
-        found.extend(candidates.find(|path| path.exists()).and_then(File::read));
-        for directory in unit_directories(&disk.root) {
-            found.extend(files_in(&directory.join(format!("{name}.d")), is_drop_in));
+        let mut candidates = directories.iter().map(|directory| directory.join(name));
+        let first = candidates.find(|path| disk.may_open(path) && path.exists());
+        found.extend(first.and_then(File::read));
+        for directory in directories {
+            found.extend(files_in(disk, &directory.join(format!("{name}.d")), is_drop_in));
         }
     }
     found.retain(|file| !is_in_system(&file.path) || !disk.is_packaged(&file.path));
     found
 }
 
-/// Returns a server's schedules, without Holdfast's own.
+/// Returns a server's schedules, without Holdfast's own and without `user_timers`.
 pub(super) fn sources(disk: &Disk) -> Vec<Source> {
     let root = &disk.root;
-    let shared = File::read(root.join(CRONTAB))
+    let shared = disk
+        .file(root.join(CRONTAB))
         .into_iter()
-        .chain(files_in(&root.join(CRON_D), is_cron_name));
+        .chain(files_in(disk, &root.join(CRON_D), is_cron_name));
     let mut found = Vec::from_iter(shared.map(|file| Source::Table(file, None)));
     let is_user = |name: &str| !name.ends_with(".before-holdfast");
-    for file in PERSONAL.iter().flat_map(|it| files_in(&root.join(it), is_user)) {
+    for file in PERSONAL.iter().flat_map(|it| files_in(disk, &root.join(it), is_user)) {
         let owner = name_of(&file.path);
         found.push(Source::Table(file, Some(owner)));
     }
     let scripts = PERIODS
         .iter()
-        .flat_map(|period| files_in(&root.join(format!("etc/cron.{period}")), is_cron_name));
+        .flat_map(|period| files_in(disk, &root.join(format!("etc/cron.{period}")), is_cron_name));
     found.extend(scripts.filter(|file| is_executable(&file.path)).map(Source::Script));
 
-    let units = Vec::from_iter(unit_directories(root).flat_map(|directory| entries(&directory)));
+    let directories = Vec::from_iter(unit_directories(root));
+    found.extend(timers(disk, &directories, &[], None).into_iter().map(Source::Timer));
+    found
+}
+
+/// Returns the timers that the users' own instances of systemd run.
+pub(super) fn user_timers(disk: &Disk) -> Vec<Timer> {
+    let shared = OF_ALL_USERS.map(|directory| disk.root.join(directory));
+    let mut found = timers(disk, &shared, &[], Some(""));
+    for user in disk.passwd.lines().filter_map(|line| line.split(':').next()) {
+        let Some(home) = disk.home(user).map(path_of) else {
+            continue;
+        };
+        let mut own = Vec::from(OF_ONE_USER.map(|directory| home.join(directory)));
+        own.retain(|directory| disk.has(directory));
+        found.extend(timers(disk, &own, &shared, Some(user)));
+    }
+    found
+}
+
+/// Returns the timers that `directories` have or enable. Their files may also be in the `further` directories.
+fn timers(disk: &Disk, directories: &[PathBuf], further: &[PathBuf], user: Option<&str>) -> Vec<Timer> {
+    let units = Vec::from_iter(directories.iter().flat_map(|directory| disk.entries(directory)));
     let wants = units.iter().filter(|path| name_of(path).ends_with(".wants"));
-    let enabled = Vec::from_iter(wants.flat_map(|path| entries(path)).map(|path| name_of(&path)));
+    let enabled = Vec::from_iter(wants.flat_map(|path| disk.entries(path)).map(|path| name_of(&path)));
     let mut names = Vec::from_iter(units.iter().map(|path| name_of(path)).chain(enabled.clone()));
     names.retain(|name| name.ends_with(".timer") && !name.ends_with("@.timer") && name != "holdfast-backup.timer");
     names.sort();
     names.dedup();
+    let searched = [directories, further].concat();
+    let mut found = Vec::new();
     for name in names {
         let is_enabled = enabled.contains(&name);
-        found.extend(Timer::read(disk, name, is_enabled).map(Source::Timer));
+        found.extend(Timer::read(disk, &searched, name, is_enabled, user));
     }
     found
 }

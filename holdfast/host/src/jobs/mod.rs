@@ -6,6 +6,7 @@
 
 mod copies;
 mod files;
+mod inventory;
 mod shell;
 mod text;
 mod usage;
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 pub use self::copies::export;
 pub(crate) use self::copies::install;
 use self::files::{Disk, File, Source};
+pub use self::inventory::Inventory;
 use self::text::Obstacle;
 use self::usage::Usage;
 use crate::local_directories::binds;
@@ -121,6 +123,21 @@ impl Server {
                     }
                 }
             }
+        }
+        // The files of such a timer are its user's, whose systemd may not even run on another server. So it is neither
+        // edited nor copied.
+        for timer in files::user_timers(disk) {
+            const WHY: Obstacle = "a user's own systemd runs it. Make it a timer of the system, with User=";
+            let first = &timer.commands[0].path;
+            let name = match timer.user.as_deref() {
+                None | Some("") => format!("{} of every user", timer.name),
+                Some(user) => format!("{} of the user {user}", timer.name),
+            };
+            let usage = Usage {
+                obstacle: Some(WHY),
+                ..Usage::of_timer(disk, &timer)
+            };
+            plan.judge::<()>(disk, escape::printable(&name), first, &usage, Err(WHY));
         }
         plan
     }
@@ -246,7 +263,7 @@ impl Plan {
         usage: &Usage,
         guarded: Result<T, Obstacle>,
     ) -> Option<T> {
-        // A package's own job works as well on the local directories as on any other server.
+        // A package's unedited job works as well on the local directories as on any other server.
         if !usage.is_guard_lasting && disk.is_packaged(file) {
             return None;
         }

@@ -396,5 +396,87 @@ fn a_job_is_not_scheduled_where_one_of_its_files_is_missing_or_unsafe() {
         let scheduled = [exists(&trees[0]), exists(&trees[1]), !timers.is_empty()];
         assert_eq!(scheduled, [is_installed; 3], "{settings:?}");
         assert_eq!(arrival.notes.is_empty(), is_installed);
+        if settings.is_some() {
+            let parts = site.server.parts();
+            let has_line = parts.iter().any(|part| part.name == "root's cron job at `@daily`");
+            assert_eq!(has_line, is_installed);
+        }
     }
+}
+
+#[test]
+fn a_packages_cron_file_is_the_sites_once_it_is_edited() {
+    const FILE: &str = "etc/cron.d/snap";
+    let edited = "@daily root rsync --delete DATA/ nas:\n";
+    for (text, left) in [
+        ("@daily root true\n", None),
+        (edited, Some(Left::WithPbx)),
+        (edited, Some(Left::AsStandby)),
+    ] {
+        let site = Site::empty();
+        site.write("var/lib/dpkg/info/snap.list", &format!("/{FILE}\n"));
+        site.write(
+            "var/lib/dpkg/status",
+            &format!(
+                "Package: snap\nStatus: install ok installed\nVersion: 1\nArchitecture: all\nMaintainer: x\n\
+                 Description: x\nConffiles:\n /{FILE} d227dc34973e16a6f3b4a60a6390aad4\n"
+            ),
+        );
+        site.write(FILE, text);
+        let Some(left) = left else {
+            assert!(site.server.plan(&[]).verdicts.is_empty());
+            continue;
+        };
+        site.assert_fate(Fate::Shared, text);
+        assert!(site.server.guarded().tables.contains_key("holdfast-snap"));
+        site.server.release(left, |_| Ok(())).unwrap();
+        let after = files::read(&site.server.disk.root.join(FILE)).unwrap();
+        assert!(after.ends_with(&site.fill(edited)));
+        assert_eq!(after.starts_with('#'), left == Left::AsStandby);
+    }
+}
+
+#[test]
+fn a_users_own_timer_that_uses_the_data_needs_an_answer() {
+    for (directory, command, fate) in [
+        ("root/.config", "rsync --delete DATA/ nas:", Fate::Unguardable),
+        ("root/.local/share", "%h/job", Fate::Unguardable),
+        ("root/.config", "/bin/sh job", Fate::Unguardable),
+        ("root/.config", "uptime", Fate::Unrelated),
+        ("etc", "ls DATA", Fate::Unguardable),
+        ("etc", "%h/job", Fate::Doubtful),
+    ] {
+        let site = Site::empty();
+        site.write("root/job", "#!/bin/sh\nls DATA\n");
+        site.write(&format!("{directory}/systemd/user/x.timer"), "[Timer]\n");
+        site.write(
+            &format!("{directory}/systemd/user/x.service"),
+            &format!("[Service]\nExecStart={command}\n"),
+        );
+        site.assert_fate(fate, command);
+    }
+}
+
+#[test]
+fn a_copied_job_has_the_parts_of_its_original_until_one_changes() {
+    let mut site = Site::empty();
+    site.write("opt/job", "#!/bin/sh\ncat DATA/calls\n");
+    site.write(ROOT_TABLE, "15  3 * * * TOP/opt/job\n");
+    assert!(site.server.parts().is_empty());
+    site.server.plan(&[]).apply().unwrap();
+    site.server.disk.avoid_own_mounts();
+    let original = site.server.parts();
+    for name in ["root's cron job at `15 3 * * *`", "TOP/opt/job", "the program cat"] {
+        assert!(original.iter().any(|part| part.name == site.fill(name)), "{original:?}");
+    }
+
+    let (name, copy) = site.server.guarded().tables.pop_first().unwrap();
+    site.write(ROOT_TABLE, "");
+    site.write(&format!("etc/cron.d/{name}"), &copy);
+    assert_eq!(site.server.parts(), original);
+    // The digest is short, so this text has no temporary path that could make two of them equal by chance.
+    site.write("opt/job", "#!/bin/sh\ncat /etc/hostname\n");
+    let changed = site.server.parts();
+    site.write("opt/job", "#!/bin/sh\ncat /etc/hosts\n");
+    assert_eq!(changed.difference(&site.server.parts()).count(), 1);
 }

@@ -59,7 +59,7 @@ fn is_shell(program: &str) -> bool {
 /// A line of a crontab that runs a command.
 pub(super) struct CronLine<'a> {
     line: &'a str,
-    schedule: Vec<&'a str>,
+    pub schedule: Vec<&'a str>,
     pub user: &'a str,
     pub command: &'a str,
     /// The crontab's text before this line, which sets the job's variables.

@@ -73,7 +73,11 @@ impl Usage {
 
     pub(super) fn of_timer(disk: &Disk, timer: &Timer) -> Self {
         let service = timer.code();
-        let mut variables = login(disk, text::values(&service, "User").last().unwrap_or("root"));
+        let user = timer.user.as_deref().or(text::values(&service, "User").last());
+        let mut variables = login(disk, user.unwrap_or("root"));
+        if timer.user.is_some() {
+            variables.insert("PWD".to_owned(), variables["HOME"].clone());
+        }
         let instance = timer.service.trim_end_matches(".service").split('@').nth(1);
         let code = text::service_as_script(&service.replace("%i", instance.unwrap_or(UNKNOWN)));
         let mut reader = Reader::new(disk, &service);

@@ -15,6 +15,7 @@ const PACKAGE: &str = r#"mkdir -p /root/pbx/DEBIAN; cd /root/pbx/DEBIAN; echo 1 
 printf 'Package: pbx\nVersion: 1\nArchitecture: all\nMaintainer: root\nDescription: PBX\n' >control
 printf '#!/bin/sh -e\nsystemctl stop pbx\n' >prerm
 printf '#!/bin/sh -e\nmkdir -p /var/lib/pbx\ntouch /var/lib/pbx/configured\nwhile [ -e /root/slow ]; do sleep 0.2; done\n' >postinst
+mkdir -p ../etc/cron.d; echo '#@daily clerk ls /var/lib/pbx' >../etc/cron.d/pbx; echo /etc/cron.d/pbx >conffiles
 chmod 755 . prerm postinst; dpkg-deb --build /root/pbx /root/pbx.deb; dpkg -i /root/pbx.deb"#;
 const UPDATE: &str = "dpkg -i /root/pbx.deb";
 const IS_LOCAL: &str = "findmnt /var/lib/pbx || test -L /var/lib/pbx || echo local";
@@ -52,8 +53,10 @@ fn links_become_binds_and_then_updates_stops_and_versions_work() {
     write(n1, "/root/units.toml", UNITS);
     sh(
         n1,
-        "mkdir -p /etc/cron.d; echo '@daily root rsync -a --delete /var/lib/pbx/ nas:' >/etc/cron.d/copy",
+        "mkdir -p /etc/cron.d; echo '@daily root rsync -a --delete /var/lib/pbx/ nas:' >/etc/cron.d/copy
+        sed -i 's/^#//' /etc/cron.d/pbx; useradd --system --no-user-group clerk",
     );
+    sh(n2, "useradd --system --no-user-group clerk");
     let migrated = sh(
         n1,
         &format!("holdfast migrate --units /root/units.toml --vip {VIP}/24 --yes"),
@@ -61,6 +64,18 @@ fn links_become_binds_and_then_updates_stops_and_versions_work() {
     assert!(migrated.contains("/etc/cron.d/copy, line 1"));
     sh(n1, "grep 'if-active.*rsync' /etc/cron.d/copy");
     sh(n2, "grep 'if-active.*rsync' /etc/cron.d/holdfast-copy");
+    // The package's edited file counts as the site's. n3 lacks the user of its job, which status keeps reporting.
+    sh(n1, "grep 'if-active.*ls' /etc/cron.d/pbx");
+    sh(
+        n2,
+        "grep 'if-active.*ls' /etc/cron.d/holdfast-pbx; grep '^#@daily' /etc/cron.d/pbx",
+    );
+    let status = wait_output(n1, "holdfast status || true", "clerk's");
+    assert!(status.contains("[server-differs] n3"), "{status}");
+    let copy = sh(n2, "cat /etc/cron.d/holdfast-pbx");
+    sh(n3, "useradd --system --no-user-group clerk");
+    write(n3, "/etc/cron.d/holdfast-pbx", &format!("{copy}\n"));
+    wait_ok(n1);
     // The migration has created a bind, although its file of units has the key `links`.
     sh(n1, "test ! -L /var/lib/pbx; holdfast wait; mountpoint /var/lib/pbx");
     a_site_with_links_serves([n1, n2, n3]);
@@ -286,4 +301,14 @@ fn a_restart_of_networkd_moves_nothing_and_a_vip_in_its_files_is_removed_or_repo
     );
     assert!(added.contains(ADDRESSES[0]) && !added.contains(VIP), "{added}");
     wait_output(n1, "holdfast status || true", "OK: n2");
+
+    // An address with a lifetime counts as a DHCP lease, which a reload would give up.
+    let lease = format!("{}/24 brd + dev eth0 valid_lft 3600 preferred_lft 3600", ADDRESSES[0]);
+    let prepare = format!("ip address change {lease}; echo Address={VIP}/24 >>{FILE}; holdfast node prepare");
+    assert!(sh(n1, &prepare).contains("takes effect at the next boot"));
+    assert!(!sh(n1, &format!("cat {FILE}")).contains(VIP));
+    let status = wait_output(n1, "holdfast status || true", "until the next boot");
+    assert!(status.contains("vip-in-network-file"), "{status}");
+    machines.power_cycle("n1").unwrap();
+    wait_ok(&machines.all()[1]);
 }

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 pub use self::ports::{PortWatch, awaits_ports, missing_ports};
 pub use self::server::ServerWatch;
-pub use self::settings::{ComparedPath, OpenFiles, Settings, Zone};
+pub use self::settings::{ComparedPath, JobPart, OpenFiles, Settings, Zone};
 use crate::status::keys::Key;
 
 /// Parses the JSON value of a key. Returns `None` if the key is not set, or if its value is not understood.

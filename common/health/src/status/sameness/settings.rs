@@ -29,6 +29,19 @@ pub struct Settings {
     pub compared: BTreeMap<String, ComparedPath>,
     /// True if certbot's directory is replicated, and this server has a timer that runs certbot.
     pub runs_certbot: bool,
+    /// What the site's guarded cron jobs and timers consist of.
+    pub jobs: Option<BTreeSet<JobPart>>,
+    /// The cluster's SSH files for the backups that lie unused beside this server's own files of the same names.
+    pub unused_ssh_files: Vec<String>,
+}
+
+/// A line of a crontab, an enabled timer, or a file or program that one of those needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobPart {
+    /// What the operator knows it by.
+    pub name: String,
+    pub digest: String,
 }
 
 /// Two short digests of a file or a directory tree.
@@ -124,6 +137,8 @@ impl Server<'_> {
         found.extend(self.missing_paths(reference));
         found.extend(self.other_readers(reference));
         found.extend(self.missing_certbot(reference));
+        found.extend(self.missing_jobs(reference));
+        found.extend(self.unused_ssh_files());
         found
     }
 
@@ -282,6 +297,42 @@ impl Server<'_> {
             ),
         })
     }
+
+    fn missing_jobs(self, reference: Server<'_>) -> Option<Difference> {
+        let own = self.settings.jobs.as_ref()?;
+        let missing: Vec<&JobPart> = reference.settings.jobs.as_ref()?.difference(own).collect();
+        if missing.is_empty() {
+            return None;
+        }
+        let names = words::list(&Vec::from_iter(missing.iter().map(|part| &part.name)));
+        let digests = String::from_iter(missing.iter().map(|part| part.digest.as_str()));
+        Some(Difference {
+            key: format!("jobs {} {digests} {names}", self.name),
+            what: format!(
+                "it cannot run the site's jobs as {} does, because it lacks or has another version of {names}",
+                reference.name
+            ),
+            advice: format!(
+                "Give {} the same guarded jobs, with their users, files and programs; see \"Your own jobs\" in \
+                 docs/migrate.md.",
+                self.name
+            ),
+        })
+    }
+
+    /// The keys themselves are not compared, because each server may have its own.
+    fn unused_ssh_files(self) -> Option<Difference> {
+        let files = words::list(&self.settings.unused_ssh_files);
+        (!files.is_empty()).then(|| Difference {
+            key: format!("ssh {} {files}", self.name),
+            what: format!("it may not reach the backups, because it uses its own SSH files instead of {files}"),
+            advice: format!(
+                "Rename the cluster's files on {} to replace its own, or repeat `holdfast backup setup`, which tests \
+                 every node.",
+                self.name
+            ),
+        })
+    }
 }
 
 #[cfg(test)]
@@ -337,6 +388,34 @@ mod tests {
         assert!(found[1].starts_with("/etc/key has another owner"), "{found:?}");
         let further = settings(&["10.201.0.0/24", "10.202.0.0/24"], "b", "root");
         assert!(differences(&further, &reference).is_empty());
+    }
+
+    #[test]
+    fn a_missing_or_changed_job_and_an_unused_key_count() {
+        let settings = |digests: &[&str]| {
+            let part = |digest: &&str| JobPart {
+                name: "/opt/job".to_owned(),
+                digest: (*digest).to_owned(),
+            };
+            Settings {
+                jobs: Some(digests.iter().map(part).collect()),
+                ..Settings::default()
+            }
+        };
+        let reference = settings(&["a"]);
+        for own in [settings(&[]), settings(&["b"])] {
+            assert!(differences(&own, &reference)[0].ends_with("lacks or has another version of /opt/job"));
+        }
+        // An older release publishes no jobs.
+        for own in [settings(&["a", "b"]), Settings::default()] {
+            assert!(differences(&own, &reference).is_empty());
+        }
+        let joined = Settings {
+            unused_ssh_files: vec!["/root/.ssh/id_rsa.holdfast-unused".to_owned()],
+            ..reference.clone()
+        };
+        assert!(differences(&joined, &reference)[0].ends_with("instead of /root/.ssh/id_rsa.holdfast-unused"));
+        assert!(differences(&reference, &joined).is_empty());
     }
 
     #[test]
