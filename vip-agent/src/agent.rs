@@ -447,7 +447,7 @@ impl Agent {
                 self.checker.follow(&units.configs());
                 let reloaded = units.members.iter().map(|member| ReloadedUnit {
                     id: member.id,
-                    policy: (&member.config).into(),
+                    policy: member.config.clone(),
                     is_changed: member.is_changed,
                 });
                 self.core.reload(clock::now(), reloaded.collect());

@@ -158,13 +158,18 @@ impl Watchdog {
 }
 
 impl Unit {
+    /// Returns the unit of the systemd service with this name, with all defaults.
+    pub fn named(name: &str) -> Self {
+        let unit = format!("{name}.service");
+        Self::new(name, UnitControl::Systemd { unit })
+    }
+
     /// Returns a unit without a health check, with the default timeouts.
     pub fn new(name: &str, control: UnitControl) -> Self {
         Self {
             name: name.to_owned(),
             control,
-            health: None,
-            more_health: Vec::new(),
+            probes: Vec::new(),
             health_every: Duration::from_secs(1),
             health_timeout: Duration::from_secs(5),
             health_grace: Duration::from_secs(10),
@@ -178,7 +183,6 @@ impl Unit {
             after: None,
             needs_vip: true,
             calls_command: Vec::new(),
-            probe_services: std::collections::BTreeMap::new(),
             compare: Vec::new(),
             requires: Vec::new(),
             links: Vec::new(),

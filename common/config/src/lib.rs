@@ -315,12 +315,8 @@ pub struct Watchdog {
 pub struct Unit {
     pub name: String,
     pub control: UnitControl,
-    /// The first probe. `probes` returns all of them.
-    pub health: Option<Health>,
-    /// The probes after the first.
-    pub more_health: Vec<Health>,
-    /// The compose service that a probe tests, by the probe's position in `probes`.
-    pub probe_services: BTreeMap<usize, String>,
+    /// The unit is healthy only while all of these pass.
+    pub probes: Vec<Probe>,
     pub health_every: Duration,
     /// A probe that has not answered within this time has failed.
     pub health_timeout: Duration,
@@ -330,7 +326,7 @@ pub struct Unit {
     pub health_failures: u32,
     pub start_timeout: Duration,
     pub stop_timeout: Duration,
-    /// Has no effect. It is kept for `render` and `units_fingerprint`, whose results must equal those of 0.5.0.
+    /// Has no effect. 0.5.0 compares it in an upgrade, through `settings` and `units_fingerprint`.
     pub internal: bool,
     /// Whether the role moves to another node when restarts do not help.
     pub critical: bool,
@@ -435,8 +431,8 @@ impl Unit {
             }
             _ => Vec::new(),
         };
-        for probe in self.probes() {
-            if let Health::Command(command) = probe {
+        for probe in &self.probes {
+            if let Health::Command(command) = &probe.health {
                 commands.push(("health_command", command));
             }
         }
@@ -447,9 +443,9 @@ impl Unit {
         commands
     }
 
-    /// Returns every probe of the unit. The unit is healthy only while all of them pass.
-    pub fn probes(&self) -> impl Iterator<Item = &Health> {
-        self.health.iter().chain(&self.more_health)
+    /// Returns true if the unit has a `revive` command.
+    pub fn can_revive(&self) -> bool {
+        matches!(&self.control, UnitControl::Command { revive, .. } if !revive.is_empty())
     }
 }
 
@@ -508,6 +504,20 @@ pub struct Ocf {
     pub parameters: BTreeMap<String, String>,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Probe {
+    pub health: Health,
+    /// The compose service that the probe tests. `None` means the whole unit.
+    pub service: Option<String>,
+}
+
+impl From<Health> for Probe {
+    fn from(health: Health) -> Self {
+        Self { health, service: None }
+    }
+}
+
+/// What a probe tests. The agents store a hash of its `Debug` text, by which they notice an edit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Health {
     /// A command that must exit with 0.

@@ -4,11 +4,12 @@
 use super::random::Random;
 use super::timers;
 use super::vip_mix::AgentKind;
+use holdfast_config::Unit;
 use holdfast_proto::control::AgentReport;
 use std::collections::VecDeque;
 use std::time::Duration;
 use vip_agent_core::{
-    AddressEvent, BootMs, Core, Duty, Event, Facts, Now, Outcome, Policy, Seen, UnitPolicy, UnixMs, Verb, VipPolicy,
+    AddressEvent, BootMs, Core, Duty, Event, Facts, Now, Outcome, Policy, Seen, UnixMs, Verb, VipPolicy,
 };
 
 /// The kernel state that concerns the agent. The kernel removes the VIP a little after the address's lifetime expires.
@@ -86,12 +87,12 @@ fn policy() -> Policy {
         }),
         additional_vips: Vec::new(),
         vip_command_attempts: 0,
-        units: vec![UnitPolicy {
+        units: vec![Unit {
             health_every: Duration::from_secs(2),
             health_failures: 2,
             start_timeout: Duration::from_secs(5),
             stop_timeout: Duration::from_millis(timers::UNITS_STOP_MS),
-            ..UnitPolicy::named("pbx")
+            ..Unit::named("pbx")
         }],
         grace: holdfast_config::Timers::default().grace,
     }

@@ -260,7 +260,7 @@ fn the_lab_merges_settings_and_fills_in_the_vip() {
             "{first:?}"
         );
         assert!(
-            matches!(&second.health, Some(Health::Command(words)) if words[2].contains(&vip)),
+            matches!(&second.probes[0].health, Health::Command(words) if words[2].contains(&vip)),
             "{second:?}"
         );
     }

@@ -136,7 +136,7 @@ fn a_start_that_is_skipped_while_the_agent_ends_the_unit_is_not_reported() {
 fn a_stop_ends_by_hand_by_order_or_at_the_configured_limit() {
     for way in ["hand", "start", "restart", "limit"] {
         let manual_stop_limit = (way == "limit").then_some(Duration::from_secs(61));
-        let mut world = World::of(vec![UnitPolicy {
+        let mut world = World::of(vec![Unit {
             manual_stop_limit,
             ..unit("u0")
         }])

@@ -14,12 +14,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use holdfast_config::Unit;
 use holdfast_health::catalog::Kind;
 use holdfast_health::status::{Record, words};
 use serde::{Deserialize, Serialize};
 
 use super::step::Step;
-use super::unit::{Intervention, UnitPolicy};
+use super::unit::Intervention;
 use crate::clock::{BootMs, Now, UnixMs};
 use crate::lease::{Facts, Role};
 
@@ -258,7 +259,7 @@ impl Interventions {
         })
     }
 
-    pub(super) fn update_alarms(&self, policy: &UnitPolicy, is_supervised: bool, step: &mut Step<'_>) {
+    pub(super) fn update_alarms(&self, policy: &Unit, is_supervised: bool, step: &mut Step<'_>) {
         let name = policy.name.as_str();
         let limit = policy.stop_timeout + policy.start_timeout;
         let is_overdue = self

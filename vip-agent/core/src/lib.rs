@@ -108,7 +108,7 @@ mod world;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use holdfast_config::Config;
+use holdfast_config::{Config, Unit};
 use holdfast_health::catalog::Kind;
 
 pub use address::{Address, AddressEvent, Want};
@@ -123,7 +123,7 @@ pub use report::{role_report, role_report_with};
 pub use start_limit::longest_start;
 pub use starts::{Requester, Starts};
 pub use unit::observation::{Calls, Observation, ProbeFailure, Reported};
-pub use unit::{Check, Intervention, Outcome, ProbePolicy, Seen, ServiceSeen, State, UnitPolicy, UnitReport, Verb};
+pub use unit::{Check, Intervention, Outcome, Seen, ServiceSeen, State, UnitReport, Verb};
 pub use unit::{Ends, ProbeCause};
 
 use additional::Additional;
@@ -206,7 +206,7 @@ pub struct Policy {
     pub additional_vips: Vec<String>,
     /// How often the VIP's `acquire` and `release` commands are tried. Zero if neither is configured.
     pub vip_command_attempts: u32,
-    pub units: Vec<UnitPolicy>,
+    pub units: Vec<Unit>,
     /// How long a suspended node keeps the PBX running.
     pub grace: Duration,
 }
@@ -234,7 +234,7 @@ impl From<&Config> for Policy {
                 renew_every: vip.renew_every,
                 renew_min_lease: vip.renew_min_lease,
             }),
-            units: config.own_units().iter().map(UnitPolicy::from).collect(),
+            units: config.own_units().to_vec(),
             grace: config.timers.grace,
         }
     }

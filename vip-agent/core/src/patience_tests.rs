@@ -7,9 +7,9 @@ use super::*;
 #[test]
 fn a_pbx_with_calls_is_restarted_only_when_they_end_or_at_the_limit() {
     for (has_calls, wait_ms) in [(false, 2000), (true, 12_000)] {
-        let policy = UnitPolicy {
+        let policy = Unit {
             health_overload: Some(Duration::from_secs(30)),
-            probes: vec![ProbePolicy::default()],
+            probes: vec![world::probe(None)],
             ..unit("u0")
         };
         let mut world = World::of(vec![policy]).activated();

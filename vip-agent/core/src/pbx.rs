@@ -11,13 +11,14 @@ mod reload;
 
 use std::time::Duration;
 
+use holdfast_config::Unit;
 use holdfast_health::catalog::{Fault, Finding};
 
 use super::Duty;
 use super::raised_faults::RaisedFaults;
 use super::step::Step;
 use super::track::{Context, UnitTracker};
-use super::unit::{AfterStop, Intervention, Outcome, State, UnitPolicy, UnitReport};
+use super::unit::{AfterStop, Intervention, Outcome, State, UnitReport};
 use crate::clock::{BootMs, Now, UnixMs};
 use crate::lease::{Facts, Standing};
 
@@ -90,7 +91,7 @@ pub struct Pbx {
 }
 
 impl Pbx {
-    pub fn new(policies: Vec<UnitPolicy>, now: Now) -> Self {
+    pub fn new(policies: Vec<Unit>, now: Now) -> Self {
         let dependencies = dependencies(&policies);
         let units = policies.into_iter().enumerate();
         Self {
@@ -534,7 +535,7 @@ fn record_key(unit: &UnitTracker) -> String {
 
 /// Returns the indexes of each unit's direct and indirect dependencies. A unit comes after the earlier units that it
 /// names, or after every earlier critical unit if it has no `after`.
-fn dependencies(policies: &[UnitPolicy]) -> Vec<Vec<usize>> {
+fn dependencies(policies: &[Unit]) -> Vec<Vec<usize>> {
     let mut all: Vec<Vec<usize>> = Vec::new();
     for (index, policy) in policies.iter().enumerate() {
         let direct = (0..index).filter(|earlier| match &policy.after {

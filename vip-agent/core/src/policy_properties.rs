@@ -26,10 +26,10 @@ fn defect() -> impl Strategy<Value = Defect> {
     ]
 }
 
-fn policy() -> impl Strategy<Value = UnitPolicy> {
-    (0..4u32, any::<bool>(), 0..30u64).prop_map(|(restarts, can_revive, grace_s)| UnitPolicy {
+fn policy() -> impl Strategy<Value = Unit> {
+    (0..4u32, any::<bool>(), 0..30u64).prop_map(|(restarts, can_revive, grace_s)| Unit {
         restarts,
-        can_revive,
+        control: world::commands(can_revive),
         health_every: Duration::from_secs(2),
         health_grace: Duration::from_secs(grace_s),
         ..unit("pbx")
@@ -46,8 +46,8 @@ struct History {
 }
 
 /// Unit 0 is healthy. Unit 1 has this policy, and on each node this defect.
-fn simulate(policy: &UnitPolicy, defects: [Option<Defect>; 3]) -> History {
-    let base = UnitPolicy {
+fn simulate(policy: &Unit, defects: [Option<Defect>; 3]) -> History {
+    let base = Unit {
         health_every: Duration::from_secs(10),
         ..unit("db")
     };
@@ -120,7 +120,7 @@ proptest! {
 
     #[test]
     fn a_non_critical_unit_never_moves_the_role_or_touches_another(policy in policy(), defect in defect()) {
-        let history = simulate(&UnitPolicy { critical: false, ..policy }, [Some(defect); 3]);
+        let history = simulate(&Unit { critical: false, ..policy }, [Some(defect); 3]);
         prop_assert_eq!((history.moves, history.late_starts[0]), (0, 0));
         prop_assert!(history.late_starts[1] > 0, "it is retried for ever");
     }

@@ -5,7 +5,7 @@ use super::*;
 
 const RESTART: [(usize, Verb); 2] = [(0, Verb::Abort), (0, Verb::Start)];
 
-fn active(units: Vec<UnitPolicy>) -> World {
+fn active(units: Vec<Unit>) -> World {
     World::of(units).activated()
 }
 
@@ -17,8 +17,8 @@ fn has_failed(world: &World) -> bool {
     world.core.pbx_failed(at(world.now))
 }
 
-fn after(name: &str, others: &[&str]) -> UnitPolicy {
-    UnitPolicy {
+fn after(name: &str, others: &[&str]) -> Unit {
+    Unit {
         after: Some(others.iter().map(|other| (*other).to_owned()).collect()),
         ..unit(name)
     }
@@ -44,7 +44,7 @@ fn an_unhealthy_unit_is_killed_and_restarted_and_then_moves_the_role_although_it
 
 #[test]
 fn only_restarts_within_the_window_count() {
-    let mut world = active(vec![UnitPolicy {
+    let mut world = active(vec![Unit {
         restarts: 2,
         restart_window: Duration::from_secs(60),
         ..unit("pbx")
@@ -61,7 +61,7 @@ fn only_restarts_within_the_window_count() {
 
 #[test]
 fn a_switchover_kills_a_failed_unit_at_once_and_stops_the_others_gracefully() {
-    let pbx = UnitPolicy {
+    let pbx = Unit {
         restarts: 0,
         ..unit("pbx")
     };
@@ -90,7 +90,7 @@ fn retries_back_off_to_one_in_five_minutes() {
 
 #[test]
 fn failed_probes_do_not_count_during_the_grace_period_but_death_does() {
-    let patient = || UnitPolicy {
+    let patient = || Unit {
         health_grace: Duration::from_secs(20),
         ..unit("pbx")
     };
@@ -118,7 +118,7 @@ fn a_slow_answer_is_not_a_failure() {
 #[test]
 fn a_non_critical_unit_is_retried_and_reported_and_disturbs_nothing() {
     let mut world = World::of(vec![
-        UnitPolicy {
+        Unit {
             critical: false,
             ..unit("board")
         },
@@ -139,7 +139,7 @@ fn a_non_critical_unit_is_retried_and_reported_and_disturbs_nothing() {
 
 #[test]
 fn a_unit_is_not_blamed_while_one_before_it_is_restarted() {
-    let slow_start = UnitPolicy {
+    let slow_start = Unit {
         start_timeout: Duration::from_secs(60),
         ..unit("db")
     };
@@ -170,7 +170,7 @@ fn independent_units_start_and_stop_side_by_side() {
 #[test]
 fn a_unit_that_needs_no_vip_starts_before_the_vip_is_here() {
     let mut world = World::of(vec![
-        UnitPolicy {
+        Unit {
             needs_vip: false,
             ..unit("db")
         },
@@ -194,7 +194,7 @@ fn a_unit_that_needs_no_vip_starts_before_the_vip_is_here() {
 
 #[test]
 fn a_switchover_does_not_wait_for_a_non_critical_unit_while_calls_are_down() {
-    let web = UnitPolicy {
+    let web = Unit {
         critical: false,
         stop_timeout: Duration::from_secs(60),
         ..after("web", &[])

@@ -9,7 +9,7 @@ use crate::ProbeCause;
 
 /// A world whose unit, or else its one service, never comes up within its minute.
 fn hung_start(is_service: bool) -> World {
-    let mut world = World::of(vec![UnitPolicy {
+    let mut world = World::of(vec![Unit {
         start_timeout: Duration::from_secs(60),
         ..unit("u0")
     }]);
@@ -140,8 +140,8 @@ fn a_busy_pbx_and_a_refused_probe_are_only_alarms() {
         (ProbeCause::Kernel("full".into()), false, "unit-probe-refused"),
     ] {
         for health_overload in [None, Some(Duration::from_secs(30))] {
-            let probes = vec![ProbePolicy::default()];
-            let mut world = World::of(vec![UnitPolicy {
+            let probes = vec![world::probe(None)];
+            let mut world = World::of(vec![Unit {
                 health_overload,
                 probes,
                 ..unit("u0")
@@ -159,11 +159,8 @@ fn a_busy_pbx_and_a_refused_probe_are_only_alarms() {
 
 /// A world whose unit, or else its one service, has a SIP probe and no way to count its calls.
 fn without_call_count(is_service: bool) -> World {
-    let mut world = World::of(vec![UnitPolicy {
-        probes: vec![ProbePolicy {
-            service: is_service.then(|| "sip".to_owned()),
-            ..ProbePolicy::default()
-        }],
+    let mut world = World::of(vec![Unit {
+        probes: vec![world::probe(is_service.then(|| "sip".to_owned()))],
         ..unit("u0")
     }]);
     if is_service {
@@ -245,8 +242,8 @@ fn a_slow_kernel_keeps_neither_a_start_nor_a_switchover_waiting() {
 #[test]
 fn a_new_agent_takes_a_pbx_with_calls_for_one_that_has_come_up() {
     let policy = || {
-        vec![UnitPolicy {
-            probes: vec![ProbePolicy::default()],
+        vec![Unit {
+            probes: vec![world::probe(None)],
             ..unit("u0")
         }]
     };

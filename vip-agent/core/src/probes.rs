@@ -9,9 +9,10 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_config::Probe;
 use serde::{Deserialize, Serialize};
 
-use super::unit::{Check, ProbeCause, ProbePolicy, Seen};
+use super::unit::{Check, ProbeCause, Seen};
 
 const NODES: usize = 3;
 
@@ -31,7 +32,7 @@ pub(super) enum Remedy {
 struct History {
     /// The node that last ran the probe. Only that node can notice an edit, because a target may differ between nodes.
     node: String,
-    /// The probe's `ProbePolicy::fingerprint` on `node`.
+    /// A hash of the probe's target on `node`.
     fingerprint: String,
     has_passed: bool,
     /// The nodes that have given up on the probe since it last passed.
@@ -98,26 +99,27 @@ impl Probes {
     }
 
     /// Applies the probes' results in a check. A pass or an edit of a probe resets its history.
-    pub(super) fn observe(&mut self, policies: &[ProbePolicy], check: &Check) {
+    pub(super) fn observe(&mut self, probes: &[Probe], check: &Check) {
         self.forget();
-        if check.seen != Seen::Healthy || check.probes.len() != policies.len() {
+        if check.seen != Seen::Healthy || check.probes.len() != probes.len() {
             return;
         }
         self.causes.clone_from(&check.causes);
-        self.causes.resize_with(policies.len(), ProbeCause::default);
-        self.histories.resize_with(policies.len(), History::default);
-        for ((policy, history), error) in policies.iter().zip(&mut self.histories).zip(&check.probes) {
-            let is_edited = history.node == self.node && history.fingerprint != policy.fingerprint;
+        self.causes.resize_with(probes.len(), ProbeCause::default);
+        self.histories.resize_with(probes.len(), History::default);
+        for ((probe, history), error) in probes.iter().zip(&mut self.histories).zip(&check.probes) {
+            let fingerprint = blake3::hash(format!("{:?}", probe.health).as_bytes()).to_hex()[..8].to_owned();
+            let is_edited = history.node == self.node && history.fingerprint != fingerprint;
             if is_edited || error.is_none() {
                 history.has_passed = error.is_none();
                 history.failed_on = BTreeSet::new();
             }
             history.node.clone_from(&self.node);
-            history.fingerprint.clone_from(&policy.fingerprint);
+            history.fingerprint = fingerprint;
             let service = check
                 .services
                 .iter()
-                .find(|service| Some(&service.name) == policy.service.as_ref());
+                .find(|service| Some(&service.name) == probe.service.as_ref());
             self.failures
                 .push(error.clone().map(|why| (service.map(|service| service.id), why)));
         }

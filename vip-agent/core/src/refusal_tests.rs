@@ -10,7 +10,7 @@ fn drops_refusals(world: &World) -> bool {
 }
 
 /// A database and a PBX that may take five minutes to start.
-fn slow_units() -> Vec<UnitPolicy> {
+fn slow_units() -> Vec<Unit> {
     let mut units = vec![unit("database"), unit("pbx")];
     for policy in &mut units {
         policy.start_timeout = Duration::from_secs(300);
@@ -18,7 +18,7 @@ fn slow_units() -> Vec<UnitPolicy> {
     units
 }
 
-fn standby(units: Vec<UnitPolicy>) -> World {
+fn standby(units: Vec<Unit>) -> World {
     let mut world = World::of(units);
     world.hear(Role::Standby, 6, 0);
     world.pass(200);
@@ -26,7 +26,7 @@ fn standby(units: Vec<UnitPolicy>) -> World {
 }
 
 /// Returns an active node whose second unit runs, but does not become healthy.
-fn starting(units: Vec<UnitPolicy>) -> World {
+fn starting(units: Vec<Unit>) -> World {
     let mut world = standby(units);
     world.sick[1] = true;
     world.pass_leased(Role::Active, 7, 1000);

@@ -48,7 +48,7 @@ fn new_limits_restart_nothing_and_apply_at_once() {
     let mut world = active();
     let reloaded = |id: usize| ReloadedUnit {
         id,
-        policy: UnitPolicy {
+        policy: Unit {
             restarts: 0,
             health_every: Duration::from_millis(100),
             ..unit(&format!("u{id}"))

@@ -9,7 +9,7 @@ const GRACEFUL: [(usize, Verb); 2] = [(1, Verb::Stop), (0, Verb::Stop)];
 fn serving() -> World {
     World::of(vec![
         unit("database"),
-        UnitPolicy {
+        Unit {
             restores_calls: true,
             ..unit("switch")
         },
@@ -44,11 +44,11 @@ fn a_shutdown_waits_to_hear_of_a_successor() {
 #[test]
 fn the_kill_waits_for_a_slow_unit_only_if_that_is_critical() {
     for critical in [false, true] {
-        let switch = UnitPolicy {
+        let switch = Unit {
             restores_calls: true,
             ..unit("switch")
         };
-        let web = UnitPolicy {
+        let web = Unit {
             critical,
             ..unit("web")
         };

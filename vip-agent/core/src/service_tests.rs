@@ -7,11 +7,8 @@ use super::*;
 
 /// Each service is given as whether it is critical, and what it depends on. Each probe names a service or none.
 fn stack(services: &[(bool, Vec<u16>)], probes: impl IntoIterator<Item = Option<usize>>) -> World {
-    let probe = |id: Option<usize>| ProbePolicy {
-        service: id.map(|id| format!("s{id}")),
-        ..ProbePolicy::default()
-    };
-    let mut world = World::of(vec![UnitPolicy {
+    let probe = |id: Option<usize>| world::probe(id.map(|id| format!("s{id}")));
+    let mut world = World::of(vec![Unit {
         probes: probes.into_iter().map(probe).collect(),
         ..unit("pbx")
     }]);

@@ -10,6 +10,7 @@
 //! 5. A service that somebody has stopped or is restarting is *left alone*, and its faults do not count. Its next start
 //!    does not use the restart budget, and neither does that of its dependents.
 
+use holdfast_config::Unit;
 use holdfast_health::catalog::Kind;
 use holdfast_proto::UnitState;
 
@@ -19,7 +20,7 @@ use super::probes::{Probes, Remedy};
 use super::restarts::Restarts;
 use super::start_limit::StartLimit;
 use super::step::Step;
-use super::unit::{ServiceSeen, UnitPolicy, UnitReport, Verb};
+use super::unit::{ServiceSeen, UnitReport, Verb};
 use crate::clock::{BootMs, UnixMs};
 
 /// What the unit must do for its services.
@@ -61,7 +62,7 @@ struct Service {
 }
 
 impl Service {
-    fn new(policy: &UnitPolicy, now: BootMs) -> Self {
+    fn new(policy: &Unit, now: BootMs) -> Self {
         Self {
             seen: ServiceSeen::default(),
             probe_error: None,
@@ -102,7 +103,7 @@ impl Service {
         format!("service {}: {why}", self.seen.name)
     }
 
-    fn observe(&mut self, policy: &UnitPolicy, seen: ServiceSeen, probe_error: Option<&str>, now: BootMs) {
+    fn observe(&mut self, policy: &Unit, seen: ServiceSeen, probe_error: Option<&str>, now: BootMs) {
         self.seen = seen;
         self.probe_error = probe_error.map(str::to_owned);
         self.is_start_due &= self.seen.fault.is_some();
@@ -142,7 +143,7 @@ impl Service {
     }
 
     /// Applies rule 1, and returns why the service needs a restart.
-    fn fault(&self, policy: &UnitPolicy, now: BootMs) -> Option<String> {
+    fn fault(&self, policy: &Unit, now: BootMs) -> Option<String> {
         let why = self.trouble()?;
         let timeout = self.start_limit.timeout(policy.start_timeout);
         if self.seen.fault.is_some() || self.failures >= policy.health_failures {
@@ -153,7 +154,7 @@ impl Service {
     }
 
     /// Applies rules 3 and 4, and returns the restart that is due.
-    fn supervise(&mut self, policy: &UnitPolicy, probes: &mut Probes, step: &mut Step<'_>) -> Option<Action> {
+    fn supervise(&mut self, policy: &Unit, probes: &mut Probes, step: &mut Step<'_>) -> Option<Action> {
         let now = step.now.boot;
         let id = self.seen.id;
         // A service that has been healthy for long enough is no longer failed, and later gets its budget back.
@@ -225,7 +226,7 @@ impl Service {
         self.retry_at = None;
     }
 
-    fn path(&self, policy: &UnitPolicy) -> String {
+    fn path(&self, policy: &Unit) -> String {
         format!("{}/{}", policy.name, self.seen.name)
     }
 }
@@ -241,14 +242,7 @@ pub(super) struct Services {
 
 impl Services {
     /// Applies the result of the check whose job id is `check`.
-    pub(super) fn observe(
-        &mut self,
-        policy: &UnitPolicy,
-        check: u64,
-        seen: Vec<ServiceSeen>,
-        probes: &Probes,
-        now: BootMs,
-    ) {
+    pub(super) fn observe(&mut self, policy: &Unit, check: u64, seen: Vec<ServiceSeen>, probes: &Probes, now: BootMs) {
         self.by_id.retain(|id, _| seen.iter().any(|service| service.id == *id));
         for seen in seen {
             // A slow Docker health check counts as a failure only if a probe of the unit fails too.
@@ -269,7 +263,7 @@ impl Services {
 
     /// Reports the crashes during maintenance. At other times, the restart or the alarm that follows a crash reports
     /// it.
-    pub(super) fn report_crashes(&mut self, maintenance: bool, policy: &UnitPolicy, step: &mut Step<'_>) {
+    pub(super) fn report_crashes(&mut self, maintenance: bool, policy: &Unit, step: &mut Step<'_>) {
         for service in self.by_id.values_mut() {
             let has_crashed = std::mem::take(&mut service.has_crashed);
             if let Some(why) = service.seen.fault.as_ref().filter(|_| has_crashed && maintenance) {
@@ -284,7 +278,7 @@ impl Services {
     /// the latest failures of the probes, so no running service is restarted.
     pub(super) fn supervise(
         &mut self,
-        policy: &UnitPolicy,
+        policy: &Unit,
         probes: &mut Probes,
         may_blame_probes: bool,
         step: &mut Step<'_>,
@@ -448,7 +442,7 @@ impl Services {
             .any(|service| service.has_live_start() && service.start_limit.is_slow(service.judged_from, now))
     }
 
-    pub(super) fn wait_for_dns(&mut self, policy: &UnitPolicy, now: BootMs) {
+    pub(super) fn wait_for_dns(&mut self, policy: &Unit, now: BootMs) {
         for service in self.by_id.values_mut().filter(|service| service.has_live_start()) {
             service
                 .start_limit
@@ -486,7 +480,7 @@ impl Services {
     }
 
     /// Describes a critical service that needs a start or a restart.
-    pub(super) fn outage(&self, policy: &UnitPolicy, now: BootMs) -> Option<String> {
+    pub(super) fn outage(&self, policy: &Unit, now: BootMs) -> Option<String> {
         self.find(|service| {
             service
                 .trouble()
@@ -517,7 +511,7 @@ impl Services {
 
     /// Raises the alarms about slow health checks and failed non-critical services. The unit's own alarm covers the
     /// failure of a critical service.
-    pub(super) fn update_alarms(&self, policy: &UnitPolicy, step: &mut Step<'_>) {
+    pub(super) fn update_alarms(&self, policy: &Unit, step: &mut Step<'_>) {
         for service in self.by_id.values() {
             let path = service.path(policy);
             let what = format!("the health check of {path} takes more than {:?}", policy.health_timeout);

@@ -399,8 +399,8 @@ fn a_standby_that_cannot_check_its_units_serves_only_as_a_last_resort() {
 /// One container of many has ended, and the others still carry calls.
 #[test]
 fn revive_restarts_only_the_parts_of_a_unit_that_have_ended() {
-    let unit = UnitPolicy {
-        can_revive: true,
+    let unit = Unit {
+        control: world::commands(true),
         ..world::unit("pbx")
     };
     let mut world = activated(World::of(vec![unit]));
@@ -416,8 +416,8 @@ fn revive_restarts_only_the_parts_of_a_unit_that_have_ended() {
     assert_eq!(world.verbs(), [(0, Verb::Abort), (0, Verb::Start)]);
     assert_eq!(world.state(0), "failed");
     // If nothing of the unit runs, a full restart interrupts nothing.
-    let mut world = activated(World::of(vec![UnitPolicy {
-        can_revive: true,
+    let mut world = activated(World::of(vec![Unit {
+        control: world::commands(true),
         ..world::unit("pbx")
     }]));
     world.take();
@@ -429,8 +429,8 @@ fn revive_restarts_only_the_parts_of_a_unit_that_have_ended() {
 /// A container waits for a database that recovers, and gives up before it has.
 #[test]
 fn a_start_that_fails_in_part_kills_nothing_of_the_rest() {
-    let mut world = World::of(vec![UnitPolicy {
-        can_revive: true,
+    let mut world = World::of(vec![Unit {
+        control: world::commands(true),
         start_timeout: Duration::from_secs(60),
         ..world::unit("pbx")
     }]);

@@ -19,6 +19,7 @@ mod recovery;
 
 use std::time::Duration;
 
+use holdfast_config::Unit;
 use holdfast_health::catalog::{Fault, Finding, Kind};
 use holdfast_proto::UnitState;
 
@@ -29,7 +30,7 @@ use super::restarts::Restarts;
 use super::services::Services;
 use super::start_limit::StartLimit;
 use super::step::Step;
-use super::unit::{AfterStop, Check, Outcome, Seen, State, UnitPolicy, UnitReport, Verb};
+use super::unit::{AfterStop, Check, Outcome, Seen, State, UnitReport, Verb};
 use super::{Duty, Goal};
 use crate::clock::{BootMs, Now};
 use crashes::Crashes;
@@ -118,7 +119,7 @@ struct Episode {
 pub(super) struct UnitTracker {
     /// The number by which duties and events name the unit.
     pub(super) id: usize,
-    pub(super) policy: UnitPolicy,
+    pub(super) policy: Unit,
     pub(super) state: State,
     /// When the unit entered `state`.
     since: Now,
@@ -160,7 +161,7 @@ pub(super) struct UnitTracker {
 }
 
 impl UnitTracker {
-    pub(super) fn new(id: usize, policy: UnitPolicy, now: Now) -> Self {
+    pub(super) fn new(id: usize, policy: Unit, now: Now) -> Self {
         Self {
             id,
             state: State::Unknown,
@@ -223,7 +224,7 @@ impl UnitTracker {
     }
 
     /// Applies new settings without touching the unit. Checks that began with the old settings no longer count.
-    pub(super) fn reconfigure(&mut self, policy: UnitPolicy, now: Now) {
+    pub(super) fn reconfigure(&mut self, policy: Unit, now: Now) {
         self.restarts.set_limit(policy.restarts, policy.restart_window);
         self.revivals.set_limit(recovery::REVIVALS, policy.restart_window);
         self.services.restart_grace(now.boot);

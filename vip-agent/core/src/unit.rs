@@ -1,83 +1,10 @@
-//! The types with which the core and the agent talk about a *unit*, a part of the PBX (docs/units.md): its settings
-//! (`UnitPolicy`), the actions that the core requests (`Verb`), and their results (`Outcome`).
+//! The types with which the core and the agent talk about a *unit*, a part of the PBX (docs/units.md): the actions that
+//! the core requests (`Verb`), and their results (`Outcome`). `holdfast_config::Unit` has its settings.
 
 pub(crate) mod observation;
 
-use std::time::Duration;
-
-use holdfast_config::{Unit, UnitControl};
-
 use crate::clock::UnixMs;
 use observation::Observation;
-
-/// The part of a unit's configuration that decisions depend on. `holdfast_config::Unit` describes the fields.
-#[derive(Debug, Clone)]
-pub struct UnitPolicy {
-    pub name: String,
-    pub health_every: Duration,
-    pub health_timeout: Duration,
-    pub health_grace: Duration,
-    pub health_failures: u32,
-    pub start_timeout: Duration,
-    pub stop_timeout: Duration,
-    /// The unit has a `revive` command.
-    pub can_revive: bool,
-    pub critical: bool,
-    pub restarts: u32,
-    pub restart_window: Duration,
-    pub after: Option<Vec<String>>,
-    pub needs_vip: bool,
-    pub probes: Vec<ProbePolicy>,
-    pub manual_stop_limit: Option<Duration>,
-    pub health_overload: Option<Duration>,
-    pub restores_calls: bool,
-}
-
-#[derive(Debug, Clone, Default)]
-pub struct ProbePolicy {
-    /// The compose service that the probe tests.
-    pub service: Option<String>,
-    /// A hash that changes when the probe's target does.
-    pub fingerprint: String,
-}
-
-impl UnitPolicy {
-    /// Returns the policy of a unit whose configuration sets nothing but a name.
-    pub fn named(name: &str) -> Self {
-        Self::from(&Unit::new(name, UnitControl::Systemd { unit: String::new() }))
-    }
-}
-
-impl From<&Unit> for UnitPolicy {
-    fn from(unit: &Unit) -> Self {
-        Self {
-            name: unit.name.clone(),
-            health_every: unit.health_every,
-            health_timeout: unit.health_timeout,
-            health_grace: unit.health_grace,
-            health_failures: unit.health_failures.max(1),
-            start_timeout: unit.start_timeout,
-            stop_timeout: unit.stop_timeout,
-            can_revive: matches!(&unit.control, UnitControl::Command { revive, .. } if !revive.is_empty()),
-            critical: unit.critical,
-            restarts: unit.restarts,
-            restart_window: unit.restart_window,
-            after: unit.after.clone(),
-            needs_vip: unit.needs_vip,
-            manual_stop_limit: unit.manual_stop_limit,
-            health_overload: unit.health_overload,
-            restores_calls: unit.restores_calls,
-            probes: unit
-                .probes()
-                .enumerate()
-                .map(|(position, probe)| ProbePolicy {
-                    service: unit.probe_services.get(&position).cloned(),
-                    fingerprint: blake3::hash(format!("{probe:?}").as_bytes()).to_hex()[..8].to_owned(),
-                })
-                .collect(),
-        }
-    }
-}
 
 /// Whether a unit is started again after its stop. A unit that restores its calls after a crash is killed if so,
 /// because a graceful stop hangs them up.
@@ -144,7 +71,7 @@ pub enum Outcome {
 pub struct Check {
     /// The state of the unit, apart from its probes and services.
     pub seen: Seen,
-    /// Why each probe has failed, in the order of `UnitPolicy::probes`. It is empty if they were not run.
+    /// Why each probe has failed, in the order of `Unit::probes`. It is empty if they were not run.
     pub probes: Vec<Option<String>>,
     /// The cause of each of these failures, in the same order. A missing entry means `ProbeCause::Unit`.
     pub causes: Vec<ProbeCause>,

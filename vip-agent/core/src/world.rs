@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_config::{Health, Probe, UnitControl};
+
 use super::*;
 use crate::lease::Orders;
 
@@ -63,7 +65,7 @@ pub(super) struct World {
     pub(super) node: String,
     pub(super) records: HashMap<String, String>,
     pub(super) part_restarts: HashMap<String, u64>,
-    probes: Vec<ProbePolicy>,
+    probes: Vec<Probe>,
     pub(super) orders: Orders,
     pub(super) stable_elsewhere: bool,
     /// For how many milliseconds the thread is paused before the next add or renewal reaches the kernel.
@@ -89,14 +91,29 @@ pub(super) struct World {
     pending: BTreeMap<(u64, usize, u64), Verb>,
 }
 
-pub(super) fn unit(name: &str) -> UnitPolicy {
-    UnitPolicy {
+pub(super) fn probe(service: Option<String>) -> Probe {
+    let health = Health::Command(Vec::new());
+    Probe { health, service }
+}
+
+pub(super) fn commands(can_revive: bool) -> UnitControl {
+    UnitControl::Command {
+        start: Vec::new(),
+        stop: Vec::new(),
+        status: Vec::new(),
+        kill: Vec::new(),
+        revive: Vec::from_iter(can_revive.then(String::new)),
+    }
+}
+
+pub(super) fn unit(name: &str) -> Unit {
+    Unit {
         health_grace: Duration::ZERO,
         health_every: Duration::from_millis(500),
         health_failures: 2,
         start_timeout: Duration::from_secs(2),
         stop_timeout: Duration::from_secs(2),
-        ..UnitPolicy::named(name)
+        ..Unit::named(name)
     }
 }
 
@@ -105,12 +122,12 @@ impl World {
         Self::of((0..units).map(|index| unit(&format!("u{index}"))).collect())
     }
 
-    pub(super) fn of(policies: Vec<UnitPolicy>) -> Self {
+    pub(super) fn of(policies: Vec<Unit>) -> Self {
         Self::with_spare_ids(policies, 0)
     }
 
     /// A world that has room for the units that a reload adds.
-    pub(super) fn with_spare_ids(policies: Vec<UnitPolicy>, spare: usize) -> Self {
+    pub(super) fn with_spare_ids(policies: Vec<Unit>, spare: usize) -> Self {
         let units = policies.len() + spare;
         let mut needs_vip: Vec<bool> = policies.iter().map(|policy| policy.needs_vip).collect();
         needs_vip.resize(units, true);
@@ -459,7 +476,7 @@ impl World {
     }
 
     fn check(&self) -> Check {
-        let fails = |probe: &ProbePolicy| {
+        let fails = |probe: &Probe| {
             self.sick[0]
                 || self
                     .services

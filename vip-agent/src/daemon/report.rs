@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use holdfast_config::{Config, Health, Vip, units_fingerprint, units_summary};
+use holdfast_config::{Config, Health, Unit, Vip, units_fingerprint, units_summary};
 use holdfast_proto::control::{AgentReport, UnitStatus, UnitsConfig};
 use tokio::sync::watch;
 use vip_agent_core::{COMMAND_PAUSE, Core, Now, UnitReport, role_report_with};
@@ -21,16 +21,10 @@ pub(crate) struct Reporter {
     release_within: Duration,
     pid: u64,
     inventory: watch::Receiver<Inventory>,
-    /// The units in effect. Its `stop_timeout_ms` covers only the units, and `report` adds `release_within`.
+    /// The summary of `configs`. Its `stop_timeout_ms` covers only the units, and `report` adds `release_within`.
     units: UnitsConfig,
-    /// The units and services that have a SIP probe.
-    sip_probes: Vec<Part>,
-}
-
-/// A unit, or one of its services.
-struct Part {
-    unit: String,
-    service: Option<String>,
+    /// The units in effect.
+    configs: Vec<Unit>,
 }
 
 impl Reporter {
@@ -53,7 +47,7 @@ impl Reporter {
             pid: u64::from(std::process::id()),
             inventory,
             units: units_config(units),
-            sip_probes: sip_probes(units),
+            configs: units.configs(),
         }
     }
 
@@ -62,7 +56,7 @@ impl Reporter {
         match result {
             Ok(units) => {
                 self.units = units_config(units);
-                self.sip_probes = sip_probes(units);
+                self.configs = units.configs();
             }
             Err(why) => self.units.reload_error = why,
         }
@@ -126,11 +120,10 @@ impl Reporter {
     }
 
     fn unit_status(&self, unit: UnitReport) -> UnitStatus {
-        let name = unit.name.clone();
+        let config = self.configs.iter().find(|config| config.name == unit.name);
         let has_probe = |service: Option<&String>| {
-            self.sip_probes
-                .iter()
-                .any(|part| part.unit == name && part.service.as_ref() == service)
+            let mut probes = config.iter().flat_map(|config| &config.probes);
+            probes.any(|probe| matches!(probe.health, Health::Sip(_)) && probe.service.as_ref() == service)
         };
         let mut status = unit_status(unit);
         status.has_sip_probe = has_probe(None);
@@ -162,19 +155,4 @@ fn unit_status(unit: UnitReport) -> UnitStatus {
         services: unit.services.into_iter().map(unit_status).collect(),
         has_sip_probe: false,
     }
-}
-
-fn sip_probes(units: &UnitSet) -> Vec<Part> {
-    let mut parts = Vec::new();
-    for unit in units.members.iter().map(|member| &member.config) {
-        let sip = unit
-            .probes()
-            .enumerate()
-            .filter(|(_, probe)| matches!(probe, Health::Sip(_)));
-        parts.extend(sip.map(|(position, _)| Part {
-            unit: unit.name.clone(),
-            service: unit.probe_services.get(&position).cloned(),
-        }));
-    }
-    parts
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::handoff;
-use holdfast_config::{Config, Health, Unit, UnitControl};
+use holdfast_config::{Config, Unit};
 use rustix::fs::{Access, access};
 use tokio::signal::unix::Signal;
 use tokio::sync::{mpsc, watch};
@@ -116,21 +116,9 @@ fn check_program(program: &Path) -> std::io::Result<()> {
     Ok(access(program, Access::EXEC_OK)?)
 }
 
+/// Returns the programs without which the unit would fail.
 fn programs(unit: &Unit) -> impl Iterator<Item = &Path> {
-    let commands = match &unit.control {
-        UnitControl::Command {
-            start,
-            stop,
-            status,
-            kill,
-            revive,
-        } => vec![start, stop, status, kill, revive],
-        UnitControl::Systemd { .. } | UnitControl::Compose(_) | UnitControl::Ocf(_) => Vec::new(),
-    };
-    let probes = unit.probes().filter_map(|probe| match probe {
-        Health::Command(words) => Some(words),
-        _ => None,
-    });
-    let all = commands.into_iter().chain(probes);
-    all.filter_map(|words| words.first().map(Path::new))
+    let mut commands = unit.commands();
+    commands.retain(|(key, _)| !["calls_command", "version_command", "check_command"].contains(key));
+    commands.into_iter().map(|(_, words)| Path::new(&words[0]))
 }

@@ -598,7 +598,7 @@ fn programs_that_cannot_be_read_do_not_delay_fencing() {
         let copied = Command::new("cp").arg("/bin/true").arg(&probe).status().await;
         assert!(copied.expect("cp runs").success());
         for unit in &mut config.units {
-            unit.health = Some(holdfast_config::Health::Command(vec![probe.display().to_string()]));
+            unit.probes = vec![holdfast_config::Health::Command(vec![probe.display().to_string()]).into()];
         }
         let stage = Stage::set_with(directory, &config).await;
         stage.activate(7).await;
@@ -649,7 +649,7 @@ fn a_new_revision_from_the_daemon_reloads_the_units_and_is_reported_back() {
         assert_eq!(applied.fingerprint, holdfast_config::units_fingerprint(&config.units));
         assert_eq!(stage.story(), "start-first start-second stop-second ");
 
-        config.units[0].health = Some(holdfast_config::Health::Command(vec!["/no/such/probe".to_owned()]));
+        config.units[0].probes = vec![holdfast_config::Health::Command(vec!["/no/such/probe".to_owned()]).into()];
         let refused = reload(6, &config).await;
         assert!(refused.reload_error.contains("/no/such/probe"), "{refused:?}");
         assert_eq!(refused.fingerprint, applied.fingerprint);

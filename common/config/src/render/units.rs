@@ -134,19 +134,20 @@ fn control(out: &mut String, control: &UnitControl) {
 }
 
 fn probes(out: &mut String, unit: &Unit) {
-    if unit.health.is_none() {
+    if unit.probes.is_empty() {
         line!(out, "# This unit has no probe, so it is healthy while it runs.");
     }
     let written: Vec<(&str, String)> = unit
-        .probes()
-        .map(|probe| match probe {
+        .probes
+        .iter()
+        .map(|probe| match &probe.health {
             Health::Command(command) => ("health_command", list(command)),
             Health::Tcp(address) => ("health_tcp", quoted(&address.to_string())),
             Health::Http(url) => ("health_http", quoted(url)),
             Health::Sip(target) => ("health_sip", quoted(&target.to_string())),
         })
-        .enumerate()
-        .map(|(position, (key, target))| match unit.probe_services.get(&position) {
+        .zip(&unit.probes)
+        .map(|((key, target), probe)| match &probe.service {
             Some(service) => (key, format!("{{ service = {}, target = {target} }}", quoted(service))),
             None => (key, target),
         })

@@ -9,12 +9,13 @@ use std::path::PathBuf;
 use crate::check::is_word;
 use crate::document::{Document, shorten};
 use crate::limits::{DIRECTORIES_MAX, UNITS_MAX};
-use crate::{Unit, raw};
+use crate::{Unit, UnitControl, raw};
 
 pub use digest::{units_fingerprint, units_summary};
 pub(crate) use probes::sip_target;
 
 const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
 
 const COMMAND: &str =
     "a list of a program's absolute path and its arguments, such as [\"/usr/bin/docker\", \"stop\", \"db\"]";
@@ -56,7 +57,7 @@ pub(crate) fn check(document: &Document, raw: Vec<raw::Unit>) -> Vec<Unit> {
             );
         }
         entry.order(&unit, &units);
-        if unit.cluster_only && !matches!(unit.control, crate::UnitControl::Command { .. }) {
+        if unit.cluster_only && !matches!(unit.control, UnitControl::Command { .. }) {
             entry.reject(
                 "cluster_only",
                 "this key only in a unit that has `start`",
@@ -99,108 +100,74 @@ impl Entry<'_> {
         let what = "1 to 64 letters, digits, dots, dashes or underscores, such as \"pbx\"";
         let parse = |name: &str| is_identifier(name).then(|| name.to_owned());
         let name = self.document.required(&self.key("name"), raw.name.take(), what, parse);
-        let default = Unit::new(&name.unwrap_or_default(), self.control(&mut raw));
-        let probes = self.probes(&mut raw, matches!(default.control, crate::UnitControl::Compose(_)));
-        let probe_services = probes
-            .iter()
-            .enumerate()
-            .filter_map(|(position, (_, service))| Some((position, service.clone()?)))
-            .collect();
-        let mut probes = probes.into_iter().map(|(probe, _)| probe);
-        let ms = |name: &str, value, default, range| self.document.millis(&self.key(name), value, default, range);
-        let count = |name: &str, value, default, range| self.document.number(&self.key(name), value, default, range);
-        let compare = raw.compare.into_iter().flatten();
-        let links = self.directories("links", raw.links);
-        let mut binds = self.directories("binds", raw.binds);
-        binds.retain(|path| !links.contains(path));
-        binds.extend_from_slice(&links);
-        Unit {
-            health: probes.next(),
-            more_health: probes.collect(),
-            probe_services,
-            health_every: ms(
-                "health_every_ms",
-                raw.health_every_ms,
-                default.health_every,
-                100..=600_000,
-            ),
-            health_timeout: ms(
-                "health_timeout_ms",
-                raw.health_timeout_ms,
-                default.health_timeout,
-                100..=600_000,
-            ),
-            health_grace: ms(
-                "health_grace_ms",
-                raw.health_grace_ms,
-                default.health_grace,
-                0..=HOUR_MS,
-            ),
-            health_failures: count("health_failures", raw.health_failures, default.health_failures, 1..=100),
-            start_timeout: ms(
-                "start_timeout_ms",
-                raw.start_timeout_ms,
-                default.start_timeout,
-                100..=HOUR_MS,
-            ),
-            stop_timeout: ms(
-                "stop_timeout_ms",
-                raw.stop_timeout_ms,
-                default.stop_timeout,
-                100..=HOUR_MS,
-            ),
-            internal: raw.internal.unwrap_or(default.internal),
-            critical: raw.critical.unwrap_or(default.critical),
-            restarts: count("restarts", raw.restarts, default.restarts, 0..=100),
-            restart_window: ms(
-                "restart_window_ms",
-                raw.restart_window_ms,
-                default.restart_window,
-                1000..=24 * HOUR_MS,
-            ),
-            needs_vip: raw.needs_vip.unwrap_or(default.needs_vip),
-            compare: compare
-                .filter_map(|path| self.path("compare", Some(path), "/etc/pbx"))
-                .collect(),
-            requires: (raw.requires.into_iter().flatten())
-                .filter_map(|path| self.path("requires", Some(path), "/usr/bin/php"))
-                .collect(),
-            links,
-            binds,
-            keep_local: self.directories("keep_local", raw.keep_local),
-            local_data: raw.local_data.unwrap_or_default(),
-            version_command: self.command("version_command", raw.version_command),
-            manual_stop_limit: raw.manual_stop_limit_ms.map(|value| {
-                ms(
-                    "manual_stop_limit_ms",
-                    Some(value),
-                    default.stop_timeout,
-                    1000..=7 * 24 * HOUR_MS,
-                )
-            }),
-            health_overload: raw.health_overload_ms.map(|value| {
-                ms(
-                    "health_overload_ms",
-                    Some(value),
-                    default.start_timeout,
-                    1000..=24 * HOUR_MS,
-                )
-            }),
-            after: raw.after,
-            restores_calls: raw.restores_calls.unwrap_or_default(),
-            check_command: self.command("check_command", raw.check_command),
-            drop_in: self.drop_in(raw.drop_in, &default.control),
-            cluster_only: raw.cluster_only.unwrap_or_default(),
-            calls_command: self.command("calls_command", raw.calls_command),
-            ..default
-        }
+        // Each key that the file has replaces its default.
+        let mut unit = Unit::new(&name.unwrap_or_default(), self.control(&mut raw));
+        unit.probes = self.probes(&mut raw, matches!(unit.control, UnitControl::Compose(_)));
+        unit.links = self.directories("links", raw.links.take());
+        unit.binds = self.directories("binds", raw.binds.take());
+        unit.binds.retain(|path| !unit.links.contains(path));
+        unit.binds.extend_from_slice(&unit.links);
+        self.limits(&mut unit, &raw);
+        unit.internal = raw.internal.unwrap_or(unit.internal);
+        unit.critical = raw.critical.unwrap_or(unit.critical);
+        unit.needs_vip = raw.needs_vip.unwrap_or(unit.needs_vip);
+        unit.restores_calls = raw.restores_calls.unwrap_or(unit.restores_calls);
+        unit.cluster_only = raw.cluster_only.unwrap_or(unit.cluster_only);
+        unit.after = raw.after;
+        unit.compare = self.paths("compare", raw.compare, "/etc/pbx");
+        unit.requires = self.paths("requires", raw.requires, "/usr/bin/php");
+        unit.keep_local = self.directories("keep_local", raw.keep_local);
+        unit.local_data = raw.local_data.unwrap_or_default();
+        unit.version_command = self.command("version_command", raw.version_command);
+        unit.check_command = self.command("check_command", raw.check_command);
+        unit.drop_in = self.drop_in(raw.drop_in, &unit.control);
+        unit.calls_command = self.command("calls_command", raw.calls_command);
+        unit
     }
 
-    fn drop_in(&self, text: Option<String>, control: &crate::UnitControl) -> String {
+    /// Checks the durations and the counts.
+    fn limits(&self, unit: &mut Unit, raw: &raw::Unit) {
+        let ms = |name: &str, value, default, range| self.document.millis(&self.key(name), value, default, range);
+        let count = |name: &str, value, default, range| self.document.number(&self.key(name), value, default, range);
+        // These two have no default, so their errors name another duration as an example.
+        let limit = |name, value: Option<u64>, example, most| value.map(|_| ms(name, value, example, 1000..=most));
+        unit.manual_stop_limit = limit(
+            "manual_stop_limit_ms",
+            raw.manual_stop_limit_ms,
+            unit.stop_timeout,
+            7 * DAY_MS,
+        );
+        unit.health_overload = limit("health_overload_ms", raw.health_overload_ms, unit.start_timeout, DAY_MS);
+        unit.health_every = ms("health_every_ms", raw.health_every_ms, unit.health_every, 100..=600_000);
+        unit.health_timeout = ms(
+            "health_timeout_ms",
+            raw.health_timeout_ms,
+            unit.health_timeout,
+            100..=600_000,
+        );
+        unit.health_grace = ms("health_grace_ms", raw.health_grace_ms, unit.health_grace, 0..=HOUR_MS);
+        unit.health_failures = count("health_failures", raw.health_failures, unit.health_failures, 1..=100);
+        unit.start_timeout = ms(
+            "start_timeout_ms",
+            raw.start_timeout_ms,
+            unit.start_timeout,
+            100..=HOUR_MS,
+        );
+        unit.stop_timeout = ms("stop_timeout_ms", raw.stop_timeout_ms, unit.stop_timeout, 100..=HOUR_MS);
+        unit.restarts = count("restarts", raw.restarts, unit.restarts, 0..=100);
+        unit.restart_window = ms(
+            "restart_window_ms",
+            raw.restart_window_ms,
+            unit.restart_window,
+            1000..=DAY_MS,
+        );
+    }
+
+    fn drop_in(&self, text: Option<String>, control: &UnitControl) -> String {
         let what = "settings that begin with a section such as [Service], in a unit that has `systemd`";
         let parse = |text: &str| {
             let is_valid = text.trim_start().starts_with('[') && !text.contains('\0');
-            (is_valid && matches!(control, crate::UnitControl::Systemd { .. })).then(|| text.to_owned())
+            (is_valid && matches!(control, UnitControl::Systemd { .. })).then(|| text.to_owned())
         };
         self.string("drop_in", text, what, parse).unwrap_or_default()
     }
@@ -234,6 +201,11 @@ impl Entry<'_> {
     fn directories(&self, name: &str, paths: Option<Vec<String>>) -> Vec<PathBuf> {
         let check = |path| crate::paths::absolute(self.document, &self.key(name), Some(path), "/etc/pbx".into());
         paths.into_iter().flatten().map(check).collect()
+    }
+
+    fn paths(&self, name: &str, paths: Option<Vec<String>>, example: &str) -> Vec<PathBuf> {
+        let check = |path| self.path(name, Some(path), example);
+        paths.into_iter().flatten().filter_map(check).collect()
     }
 
     fn path(&self, name: &str, path: Option<String>, example: &str) -> Option<PathBuf> {

@@ -9,7 +9,7 @@ use toml::Value;
 
 use super::{COMMAND, Entry};
 use crate::check::is_word;
-use crate::{Health, SipTarget, SipTransport, raw, types};
+use crate::{Health, Probe, SipTarget, SipTransport, raw, types};
 
 const TCP: &str = "an IP address and a port, such as \"127.0.0.1:5060\"";
 const HTTP: &str = "http://HOST:PORT/PATH without TLS, such as \"http://127.0.0.1:8080/health\"";
@@ -25,20 +25,20 @@ enum Written<T> {
 }
 
 impl Entry<'_> {
-    /// Returns each probe with the service that it names.
-    pub(super) fn probes(&self, raw: &mut raw::Unit, has_services: bool) -> Vec<(Health, Option<String>)> {
-        let commands = self.targets("health_command", raw.health_command.take(), COMMAND, has_services);
-        let mut probes: Vec<_> = commands
-            .into_iter()
-            .map(|(command, service)| (self.command("health_command", Some(command)), service))
-            .filter(|(command, _)| !command.is_empty())
-            .map(|(command, service)| (Health::Command(command), service))
-            .collect();
+    pub(super) fn probes(&self, raw: &mut raw::Unit, has_services: bool) -> Vec<Probe> {
+        let mut probes = Vec::new();
+        for (command, service) in self.targets("health_command", raw.health_command.take(), COMMAND, has_services) {
+            let command = self.command("health_command", Some(command));
+            if !command.is_empty() {
+                let health = Health::Command(command);
+                probes.push(Probe { health, service });
+            }
+        }
         let mut add = |name, value, what, parse: fn(&str) -> Option<Health>| {
-            let texts = self.targets(name, value, what, has_services).into_iter();
-            probes.extend(
-                texts.filter_map(|(text, service)| Some((self.string(name, Some(text), what, parse)?, service))),
-            );
+            for (text, service) in self.targets(name, value, what, has_services) {
+                let health = self.string(name, Some(text), what, parse);
+                probes.extend(health.map(|health| Probe { health, service }));
+            }
         };
         add("health_tcp", raw.health_tcp.take(), TCP, tcp);
         add("health_http", raw.health_http.take(), HTTP, http);

@@ -45,12 +45,28 @@ fn links_load_as_binds_and_are_compared_as_the_file_has_them() {
     assert_eq!(compared["unit.pbx.internal"], "true");
     assert_eq!(compared["unit.pbx.links"], r#"["/etc/pbx"]"#);
     assert_eq!(compared["unit.pbx.binds"], r#"["/var/spool/pbx"]"#);
+}
 
-    // 0.5.0 has the two lists apart, and hashes the units in this way.
-    let mut apart = config.units.clone();
-    apart[1].binds = vec!["/var/spool/pbx".into()];
-    let released = blake3::hash(format!("{apart:?}").as_bytes()).to_hex();
-    assert_eq!(units_fingerprint(&config.units), &released[..16]);
+#[test]
+fn the_units_have_the_fingerprint_that_they_have_in_the_latest_release() {
+    let compose = r#"[[unit]]
+        name = "containers"
+        compose = "/compose.yml"
+        health_tcp = ["127.0.0.1:80", { service = "nats", target = "127.0.0.1:4222" }]"#;
+    let config = parse_without_keys(Path::new(FILE), &format!("{GOOD}{compose}\n{FORMER_KEYS}")).unwrap();
+    // 0.5.0 hashes this text.
+    let released = concat!(
+        r#"[Unit { name: "containers", control: Compose(Compose { file: "/compose.yml", project: None, "#,
+        "non_critical: [], critical_services: [], docker_socket: None }), health: Some(Tcp(127.0.0.1:80)), ",
+        r#"more_health: [Tcp(127.0.0.1:4222)], probe_services: {1: "nats"}, health_every: 1s, health_timeout: 5s, "#,
+        "health_grace: 10s, health_failures: 3, start_timeout: 60s, stop_timeout: 30s, internal: true, ",
+        "critical: true, restarts: 1, restart_window: 600s, after: None, needs_vip: true, calls_command: [], ",
+        r#"compare: [], requires: [], links: ["/etc/pbx"], binds: ["/var/spool/pbx"], keep_local: [], "#,
+        "local_data: [], version_command: [], manual_stop_limit: None, health_overload: None, ",
+        r#"restores_calls: false, check_command: [], drop_in: "", cluster_only: false }]"#,
+    );
+    let hash = blake3::hash(released.as_bytes()).to_hex();
+    assert_eq!(units_fingerprint(&config.units[2..]), &hash[..16]);
 }
 
 #[test]

@@ -86,14 +86,12 @@ requires = ["/usr/bin/php"]
     let text = std::fs::read_to_string(directory.config()).unwrap() + units;
     std::fs::write(directory.config(), &text).unwrap();
     let config = load(&directory.config()).unwrap();
-    assert_eq!(
-        config.units.last().unwrap().probe_services,
-        [(0, "database".into()), (2, "nats".into())].into()
-    );
     let [.., board, pgsql, containers] = config.units.as_slice() else {
         panic!("three units were added");
     };
-    assert_eq!((board.probes().count(), board.critical, board.restarts), (4, false, 0));
+    let services = Vec::from_iter(containers.probes.iter().map(|probe| probe.service.as_deref()));
+    assert_eq!(services, [Some("database"), None, Some("nats")]);
+    assert_eq!((board.probes.len(), board.critical, board.restarts), (4, false, 0));
     assert!(matches!(&pgsql.control, UnitControl::Ocf(ocf) if ocf.parameters["pgport"] == "5433"));
     assert_eq!(containers.compare.len(), 2);
     assert_eq!(containers.requires.len(), 1);
@@ -119,8 +117,8 @@ proptest! {
         config.mount.path = mount.into();
         let start = words(&["/bin/sh", "-c", &argument, "\"'\\\n\t"]);
         let control = UnitControl::Command { stop: start.clone(), status: start.clone(), kill: start.clone(), revive: start.clone(), start };
-        let health = Some(Health::Command(words(&["/bin/true", &argument])));
-        config.units.push(Unit { health, health_failures: failures, internal: failures % 2 == 0, ..Unit::new("odd", control) });
+        let probes = vec![Health::Command(words(&["/bin/true", &argument])).into()];
+        config.units.push(Unit { probes, health_failures: failures, internal: failures % 2 == 0, ..Unit::new("odd", control) });
         config.watchdog = Some(Watchdog::new("/dev/watchdog1"));
         config.vip = config.vip.map(|vip| Vip { renew_every: std::time::Duration::from_millis(renew), ..vip });
         prop_assert_eq!(again(&config), config);

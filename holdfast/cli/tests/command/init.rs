@@ -190,10 +190,10 @@ fn init_profile(out: &Path, nodes: &[&str], more: &[&str]) -> (Config, String) {
 }
 
 fn sip_probes(config: &Config) -> Vec<String> {
-    let probes = config.units.iter().flat_map(Unit::probes);
+    let probes = config.units.iter().flat_map(|unit| &unit.probes);
     probes
         .filter_map(|probe| {
-            if let Health::Sip(target) = probe {
+            if let Health::Sip(target) = &probe.health {
                 Some(target.to_string())
             } else {
                 None

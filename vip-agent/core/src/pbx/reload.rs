@@ -4,27 +4,29 @@
 //! New units wait for that, because they may need the same cgroup, ports or files. All other units keep running, as
 //! they do when a faulty unit is restarted.
 
+use holdfast_config::Unit;
+
 use super::{Goal, Pbx, dependencies};
 use crate::clock::Now;
 use crate::raised_faults::RaisedFaults;
 use crate::step::Step;
 use crate::track::UnitTracker;
-use crate::unit::{AfterStop, State, UnitPolicy};
+use crate::unit::{AfterStop, State};
 
 /// One unit of the new configuration.
 #[derive(Debug, Clone)]
 pub struct ReloadedUnit {
     /// The number that duties and outcomes carry. A unit that keeps running keeps its id, and no id is used twice.
     pub id: usize,
-    pub policy: UnitPolicy,
-    /// Whether any of its settings has changed, including those that are not part of the policy.
+    pub policy: Unit,
+    /// Whether any of its settings has changed.
     pub is_changed: bool,
 }
 
 impl Pbx {
     /// Replaces the set of units. A unit whose id stays keeps its state, and the other old units retire.
     pub(crate) fn reload(&mut self, now: Now, units: Vec<ReloadedUnit>, faults: &mut RaisedFaults) {
-        let policies: Vec<UnitPolicy> = units.iter().map(|unit| unit.policy.clone()).collect();
+        let policies: Vec<Unit> = units.iter().map(|unit| unit.policy.clone()).collect();
         self.dependencies = dependencies(&policies);
         // The new settings may be what the failed unit needed.
         let is_unchanged = |name: &str| units.iter().any(|unit| unit.policy.name == name && !unit.is_changed);

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_config::Unit;
 use holdfast_health::catalog::Kind;
 
 use super::service::Service;
@@ -12,7 +13,7 @@ use crate::raised_faults::RaisedFaults;
 use crate::unit::observation::{Observation, ProbeFailure};
 use crate::unit::{Ends, ProbeCause};
 use crate::world::at;
-use crate::{BootMs, Duty, Goal, Outcome, Pbx, Seen, UnitPolicy, Verb};
+use crate::{BootMs, Duty, Goal, Outcome, Pbx, Seen, Verb};
 
 const TICK_MS: u64 = 20;
 const PROBE_TIMEOUT_MS: u64 = 5000;
@@ -56,7 +57,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(policies: Vec<UnitPolicy>, services: Vec<Service>, latency_ms_max: u64, random: Random) -> Self {
+    pub(super) fn new(policies: Vec<Unit>, services: Vec<Service>, latency_ms_max: u64, random: Random) -> Self {
         Self {
             maintenance: false,
             reconnect_ms: None,

@@ -9,11 +9,12 @@ mod service;
 
 use std::time::Duration;
 
+use holdfast_config::Unit;
+
 use self::agent::Node;
 use self::service::{Restart, Service};
-use crate::UnitPolicy;
 use crate::mutation::{self, Mutation};
-use crate::unit::ProbePolicy;
+use crate::world::probe;
 
 const DATABASE: usize = 0;
 const PBX: usize = 1;
@@ -59,12 +60,12 @@ fn require(holds: bool, otherwise: &str) -> Verdict {
     if holds { Ok(()) } else { Err(otherwise.to_owned()) }
 }
 
-fn policy(name: &str, restarts: u32) -> UnitPolicy {
-    UnitPolicy {
+fn policy(name: &str, restarts: u32) -> Unit {
+    Unit {
         health_every: Duration::from_secs(2),
         restarts,
-        probes: vec![ProbePolicy::default()],
-        ..UnitPolicy::named(name)
+        probes: vec![probe(None)],
+        ..Unit::named(name)
     }
 }
 

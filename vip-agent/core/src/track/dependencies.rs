@@ -8,10 +8,12 @@
 //! 4. A critical unit starts as soon as its dependencies pass their probes, even if systemd is still starting one. For
 //!    the other rules, that dependency is down until systemd has finished.
 
+use holdfast_config::Unit;
+
 use super::{Context, UnitTracker};
 use crate::clock::BootMs;
 use crate::mutation::Mutation;
-use crate::unit::{State, UnitPolicy};
+use crate::unit::State;
 
 /// The state of the units that one unit comes after, taken together.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,7 +28,7 @@ pub(super) enum Dependencies {
 
 impl UnitTracker {
     /// Applies rule 4. Returns true if this unit is far enough up for `follower`, which comes after it, to start.
-    pub(crate) fn allows_start_of(&self, follower: &UnitPolicy) -> bool {
+    pub(crate) fn allows_start_of(&self, follower: &Unit) -> bool {
         let is_ready_early = self.state == State::Starting && self.episode.is_ready_early;
         self.state == State::Healthy || (is_ready_early && follower.critical)
     }

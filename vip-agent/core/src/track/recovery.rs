@@ -361,7 +361,7 @@ impl UnitTracker {
     }
 
     fn can_revive(&self, now: BootMs) -> bool {
-        self.policy.can_revive && self.exhausted.is_none() && !self.has_ended() && self.revivals.has_budget(now)
+        self.policy.can_revive() && self.exhausted.is_none() && !self.has_ended() && self.revivals.has_budget(now)
     }
 
     /// Returns true if the unit has come up, and none of its critical services has failed.

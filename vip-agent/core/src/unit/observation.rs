@@ -12,7 +12,9 @@
 
 use std::time::Duration;
 
-use super::{Check, Ends, Intervention, ProbeCause, Seen, ServiceSeen, UnitPolicy};
+use holdfast_config::Unit;
+
+use super::{Check, Ends, Intervention, ProbeCause, Seen, ServiceSeen};
 
 /// systemd's default limit for a start. Holdfast's drop-in raises it, so the core must end a start that hangs.
 const REQUESTED_START_MIN: Duration = Duration::from_secs(90);
@@ -72,7 +74,7 @@ pub struct Observation {
     pub services: Vec<ServiceSeen>,
     /// Why Docker or systemd does not answer. The other fields then come from the kernel.
     pub engine_error: Option<String>,
-    /// The result of each probe, in the order of `UnitPolicy::probes`. It is empty if they were not run.
+    /// The result of each probe, in the order of `Unit::probes`. It is empty if they were not run.
     pub probes: Vec<Result<(), ProbeFailure>>,
     pub calls: Calls,
     pub ends: Ends,
@@ -153,7 +155,7 @@ impl Observation {
     }
 
     /// Returns the result of the check. `was_up` is true if an observation since the unit's start has found it up.
-    pub fn verdict(self, policy: &UnitPolicy, was_up: bool) -> Check {
+    pub fn verdict(self, policy: &Unit, was_up: bool) -> Check {
         let mut check = Check::from(self.state());
         check.death = match &self.reported {
             Reported::Dead(why) => Some(why.clone()),
@@ -195,7 +197,7 @@ mod tests {
     }
 
     fn verdict(observation: Observation) -> Check {
-        observation.verdict(&UnitPolicy::named("pbx"), false)
+        observation.verdict(&Unit::named("pbx"), false)
     }
 
     #[test]
@@ -227,7 +229,7 @@ mod tests {
     fn a_status_command_proves_a_death_only_after_it_has_reported_the_unit_up() {
         for was_up in [false, true] {
             let observation = Observation::from(Reported::StoppedByStatus("stopped".to_owned()));
-            let check = observation.verdict(&UnitPolicy::named("pbx"), was_up);
+            let check = observation.verdict(&Unit::named("pbx"), was_up);
             assert_eq!(check.death.is_some(), was_up);
         }
     }

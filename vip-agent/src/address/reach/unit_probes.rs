@@ -12,12 +12,12 @@ use vip_agent_core::reach::UnitProbe;
 pub(super) fn aimed_at_vips(units: &[Unit], vips: &[IpAddr], static_address: IpAddr) -> Vec<UnitProbe> {
     let mut all = Vec::new();
     for unit in units {
-        for (position, probe) in unit.probes().enumerate() {
-            let is_optional = match (&unit.control, unit.probe_services.get(&position)) {
+        for probe in &unit.probes {
+            let is_optional = match (&unit.control, &probe.service) {
                 (UnitControl::Compose(compose), Some(service)) => !compose.is_critical(service),
                 _ => false,
             };
-            all.extend(aim(probe, vips, static_address, unit.critical && !is_optional));
+            all.extend(aim(&probe.health, vips, static_address, unit.critical && !is_optional));
         }
     }
     all.sort_by_key(|probe| !probe.is_critical);

@@ -23,8 +23,9 @@ pub async fn probe_units(config: &Config) -> Result<()> {
         let environment = Environment::of_node(config).with("HOLDFAST_UNIT", &unit.name);
         // Before a migration and after `holdfast leave`, no agent makes the VIP the source of the PBX's answers.
         let probes = unit
-            .probes()
-            .map(|health| probe_from(health, &environment, unit.health_timeout, AnswerFrom::Anywhere));
+            .probes
+            .iter()
+            .map(|probe| probe_from(&probe.health, &environment, unit.health_timeout, AnswerFrom::Anywhere));
         futures::future::join_all(probes)
             .await
             .into_iter()

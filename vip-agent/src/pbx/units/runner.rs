@@ -299,7 +299,8 @@ impl Runner {
     /// Adds the results of the probes, and the number of calls if a probe fails or is slow.
     async fn probe(&self, observation: &mut Observation) {
         let settings = self.unit.settings.get();
-        let probing = probes::probe_all(settings.probes(), &self.unit.environment, settings.health_timeout);
+        let healths = Vec::from_iter(settings.probes.iter().map(|probe| &probe.health));
+        let probing = probes::probe_all(healths, &self.unit.environment, settings.health_timeout);
         let mut probing = std::pin::pin!(probing);
         let (results, calls) = match tokio::time::timeout(SLOW_PROBE, &mut probing).await {
             Ok(results) if results.iter().all(Result::is_ok) => (results, Calls::Unknown),

@@ -1,5 +1,5 @@
 use holdfast_config::{Health, SipTarget, SipTransport, UnitControl};
-use vip_agent_core::{Check, UnitPolicy};
+use vip_agent_core::Check;
 
 use super::*;
 
@@ -12,7 +12,7 @@ impl Runner {
         let Outcome::Observed(observation) = self.perform(verb).await else {
             panic!("{verb:?} is no question");
         };
-        observation.verdict(&UnitPolicy::named("pbx"), false)
+        observation.verdict(&Unit::named("pbx"), false)
     }
 
     async fn seen(&self) -> Seen {
@@ -38,7 +38,7 @@ fn runner_with(status: &[&str], kill: &[&str], health: Option<&str>) -> Runner {
         revive: Vec::new(),
     };
     let unit = Unit {
-        health: health.map(|program| Health::Command(words(&[program]))),
+        probes: Vec::from_iter(health.map(|program| Health::Command(words(&[program])).into())),
         ..Unit::new("pbx", control)
     };
     let directory = tempfile::tempdir().unwrap();
@@ -154,7 +154,7 @@ async fn busy_pbx() -> Health {
 /// Checks a busy unit whose `calls_command` is this shell script, and returns true if it counts as having calls.
 async fn has_calls(runner: &Runner, script: &str, health_timeout: Duration) -> bool {
     runner.reconfigure(&Unit {
-        health: Some(busy_pbx().await),
+        probes: vec![busy_pbx().await.into()],
         health_timeout,
         calls_command: vec!["/bin/sh".to_owned(), "-c".to_owned(), script.to_owned()],
         ..Unit::clone(&runner.unit.settings.get())
@@ -184,7 +184,7 @@ async fn calls_are_not_counted_between_a_start_and_the_first_answer_to_a_probe()
     assert!(!runner.verdict(Verb::Check).await.has_calls);
     assert!(runner.count_calls().await.is_err());
 
-    unit.health = Some(Health::Command(vec![YES.to_owned()]));
+    unit.probes = vec![Health::Command(vec![YES.to_owned()]).into()];
     runner.reconfigure(&unit);
     assert_eq!(runner.seen().await, Seen::Healthy);
     assert!(matches!(runner.count_calls().await, Ok(7)));

@@ -37,7 +37,8 @@ impl Owner {
         let named = settings.compose.non_critical.iter().map(|name| ("non_critical", name));
         let critical = settings.compose.critical_services.iter();
         let named = named.chain(critical.map(|name| ("critical_services", name)));
-        let named = named.chain(settings.unit.probe_services.values().map(|name| ("a probe", name)));
+        let probed = settings.unit.probes.iter().flat_map(|probe| &probe.service);
+        let named = named.chain(probed.map(|name| ("a probe", name)));
         for (key, name) in named.filter(|(_, name)| !project.services.contains_key(*name)) {
             let what = format!("{key} of unit {unit} names {name:?}, which is not a service in {file}");
             problems.push(misconfigured(

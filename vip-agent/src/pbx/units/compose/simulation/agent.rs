@@ -54,7 +54,7 @@ impl Agent {
             vip: None,
             additional_vips: Vec::new(),
             vip_command_attempts: 0,
-            units: vec![(&unit).into()],
+            units: vec![unit.clone()],
             grace: std::time::Duration::from_millis(GRACE_MS),
         };
         let mut this = Self {
