@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use toml_edit::{DocumentMut, Item, Value};
 
 use crate::document::Document;
-use crate::editable::{node_at, set};
+use crate::editable::{node_at, parse, set};
 use crate::error::ConfigError;
 pub use crate::merge::with_shared;
 pub use crate::privacy::safe_mode;
@@ -67,11 +67,7 @@ pub fn for_node(text: &str, node: &str, file: &Path, paths: &Elsewhere) -> Resul
     }
     for (table, path) in [("store", &paths.store), ("mount", &paths.mount)] {
         if let Some(path) = path {
-            let table = root.entry(table).or_insert_with(toml_edit::table);
-            let table = table.as_table_like_mut();
-            table
-                .into_iter()
-                .for_each(|table| set(table, "path", path.into(), None));
+            set_in(&mut changed, table, "path", path.into());
         }
     }
     if let Some(tls) = changed.get_mut("tls").and_then(Item::as_table_like_mut) {
@@ -91,19 +87,24 @@ pub fn for_node(text: &str, node: &str, file: &Path, paths: &Elsewhere) -> Resul
     checked(&document.file, &changed)
 }
 
-/// Returns the text with these strings set, each given as table, key and value.
-pub fn with_values(file: &Path, text: &str, values: &[(&str, &str, &str)]) -> Result<(String, Config), ConfigError> {
+/// Returns the text with these values set, each given as table, key and value.
+pub fn with_values(
+    file: &Path,
+    text: &str,
+    values: &[(&str, &str, impl Into<Value> + Copy)],
+) -> Result<(String, Config), ConfigError> {
     let mut changed = parse(&Document::of(file, text))?;
     for &(table, key, value) in values {
-        if let Some(table) = changed
-            .entry(table)
-            .or_insert_with(toml_edit::table)
-            .as_table_like_mut()
-        {
-            set(table, key, value.into(), None);
-        }
+        set_in(&mut changed, table, key, value.into());
     }
     checked(file, &changed)
+}
+
+/// Sets a key of a table, which is added if the text lacks it.
+fn set_in(text: &mut DocumentMut, table: &str, key: &str, value: Value) {
+    if let Some(table) = text.entry(table).or_insert_with(toml_edit::table).as_table_like_mut() {
+        set(table, key, value, None);
+    }
 }
 
 /// Returns the text without PortSIP's classes, which `setup` writes when it has no profile. This is for a site whose
@@ -162,42 +163,19 @@ fn path_list<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Item {
     Item::Value(paths.map(|path| path.to_string_lossy().into_owned()).collect())
 }
 
-/// Returns the text with this key of this table set to true.
-pub fn with_flag(file: &Path, text: &str, table: &str, key: &str) -> Result<(String, Config), ConfigError> {
-    let mut changed = parse(&Document::of(file, text))?;
-    if let Some(table) = changed
-        .entry(table)
-        .or_insert_with(toml_edit::table)
-        .as_table_like_mut()
-    {
-        set(table, key, true.into(), None);
-    }
-    checked(file, &changed)
-}
-
 /// Returns the text with the two timers that `Timers::with_election_timeout` changes.
 pub fn with_timers(file: &Path, text: &str, timers: &crate::Timers) -> Result<String, ConfigError> {
-    let mut changed = parse(&Document::of(file, text))?;
-    let table = changed.entry("timers").or_insert_with(toml_edit::table);
-    if let Some(table) = table.as_table_like_mut() {
-        let disk_stall_ms = i64::try_from(timers.disk_stall.as_millis()).unwrap_or(i64::MAX);
-        set(table, "election_ticks", i64::from(timers.election_ticks).into(), None);
-        set(table, "disk_stall_ms", disk_stall_ms.into(), None);
-    }
-    Ok(checked(file, &changed)?.0)
+    let disk_stall_ms = i64::try_from(timers.disk_stall.as_millis()).unwrap_or(i64::MAX);
+    let values = [
+        ("timers", "election_ticks", i64::from(timers.election_ticks)),
+        ("timers", "disk_stall_ms", disk_stall_ms),
+    ];
+    Ok(with_values(file, text, &values)?.0)
 }
 
 /// Replaces the file's contents atomically. The file keeps its owner and mode, and a symbolic link to it stays a link.
 pub fn replace(file: &Path, text: &str) -> io::Result<()> {
     atomic_file::rewrite(file, text.as_bytes())
-}
-
-fn parse(document: &Document) -> Result<DocumentMut, ConfigError> {
-    // The parser for loading runs before the one for editing, because its error messages are better.
-    document.parse();
-    document.finish()?;
-    let parsed = document.text.parse::<DocumentMut>();
-    parsed.map_err(|error| document.expected("syntax", "a TOML file", error.message()))
 }
 
 /// Returns the edited text with its configuration, or the first error in it.

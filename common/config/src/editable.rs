@@ -2,6 +2,23 @@
 
 use toml_edit::{DocumentMut, Item, TableLike, Value};
 
+use crate::document::Document;
+use crate::error::ConfigError;
+
+/// Returns the document in a form that can be edited, or the first error in its syntax, keys and types.
+pub(crate) fn parse(document: &Document) -> Result<DocumentMut, ConfigError> {
+    // The parser for loading runs before the one for editing, because its error messages are better.
+    document.parse();
+    parse_any(document)
+}
+
+/// Works like `parse`, but accepts any keys and types.
+pub(crate) fn parse_any(document: &Document) -> Result<DocumentMut, ConfigError> {
+    document.finish()?;
+    let parsed = document.text.parse::<DocumentMut>();
+    parsed.map_err(|error| document.expected("syntax", "a TOML file", error.message()))
+}
+
 /// Returns the table of the node at `index`. The nodes may be written as `[[cluster.nodes]]` or as a list of inline
 /// tables.
 pub(crate) fn node_at(text: &mut DocumentMut, index: usize) -> Option<&mut dyn TableLike> {

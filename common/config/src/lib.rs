@@ -55,6 +55,7 @@ mod units;
 pub mod version;
 mod vip;
 mod watchdog;
+mod writer;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -19,7 +19,7 @@ use crate::{check, editable};
 pub fn with_shared(file: &Path, text: &str, source: &str) -> Result<String, ConfigError> {
     let (own, theirs) = (Document::of(file, text), Document::of(file, source));
     let wanted = shared_settings(&theirs)?;
-    let (mut target, mut source) = (editable(&own)?, editable(&theirs)?);
+    let (mut target, mut source) = (editable::parse_any(&own)?, editable::parse_any(&theirs)?);
     // If the target's own settings are invalid, every section counts as different.
     let present = shared_settings(&own).ok();
     let differs = |section: &str| {
@@ -96,13 +96,6 @@ fn shared_settings(document: &Document) -> Result<Settings, ConfigError> {
     let mut settings = settings::of(&config, &monitoring);
     settings.retain(|key, _| settings::is_shared(key));
     Ok(settings)
-}
-
-/// Returns the document in a form that can be edited, or the first error that it has recorded.
-fn editable(document: &Document) -> Result<DocumentMut, ConfigError> {
-    document.finish()?;
-    let parsed = document.text.parse::<DocumentMut>();
-    parsed.map_err(|error| document.expected("syntax", "a TOML file", error.message()))
 }
 
 struct Merge<'a> {

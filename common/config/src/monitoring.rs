@@ -44,7 +44,7 @@ pub(crate) fn check(document: &Document, web: RawWeb, alerts: RawAlerts, own: &N
 
 /// Returns the text of a new node's configuration, with the web server on a loopback address.
 pub fn render_initial(config: &Config) -> String {
-    crate::render::render_with(config, &initial_sections(&config.cluster.nodes[config.this]))
+    crate::render::write(config, &initial_sections(&config.cluster.nodes[config.this])).text
 }
 
 fn initial_sections(own: &Node) -> String {

@@ -3,13 +3,11 @@
 //! The configuration may be readable by every user, so it holds no credentials. No message may quote the credentials
 //! file or a URL with a password.
 
-use std::fmt::Write as _;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use glob::Pattern;
 use serde::Deserialize;
-use toml::Value;
 
 use crate::Config;
 use crate::defaults::MIB;
@@ -439,76 +437,6 @@ pub(crate) fn apart(document: &Document, config: &Config) {
             let advice = "choose a directory on other storage, which all three nodes can reach";
             document.report(document.wrong("archive.url", format!("overlaps with {key}"), advice));
         }
-    }
-}
-
-/// Writes the two sections. They are left out while they have their defaults, so that older releases can read the file.
-pub(crate) fn render(out: &mut String, recordings: &Recordings) {
-    let number = |number: u64| Some(Value::from(i64::try_from(number).unwrap_or(i64::MAX)));
-    let text = |text: &Option<String>| text.clone().map(Value::from);
-    let path = |path: &Option<PathBuf>| path.as_ref().map(|path| Value::from(path.display().to_string()));
-    let mut section = |name: &str, keys: &[(&str, Option<Value>)]| {
-        let _ = writeln!(out, "\n[{name}]");
-        for (key, value) in keys {
-            if let Some(value) = value {
-                let _ = writeln!(out, "{key} = {value}");
-            }
-        }
-    };
-    let defaults = Recordings {
-        archive: recordings.archive.clone(),
-        keep_ctime: recordings.keep_ctime,
-        ..Recordings::default()
-    };
-    let keep_ctime = ("keep_ctime", recordings.keep_ctime.then_some(true.into()));
-    if *recordings != defaults {
-        let keys = [
-            keep_ctime,
-            ("write_behind", recordings.write_behind.then_some(true.into())),
-            ("repair_after_failover", Some(recordings.repair_after_failover.into())),
-            ("settle_s", number(recordings.settle.as_secs())),
-            ("keep_truncated", Some(recordings.keep_truncated.into())),
-            ("keep_replaced", Some(recordings.keep_replaced.into())),
-            ("keep_deleted", Some(recordings.keep_deleted.into())),
-            ("keep_s", number(recordings.keep_for.as_secs())),
-            ("keep_mib", number(recordings.keep_bytes / MIB)),
-            (
-                "restore_keeps_newer",
-                (recordings.restore_keeps_newer != defaults.restore_keeps_newer)
-                    .then(|| recordings.restore_keeps_newer.clone().into()),
-            ),
-        ];
-        section("recordings", &keys);
-    } else if recordings.keep_ctime {
-        section("recordings", &[keep_ctime]);
-    }
-    if let Some(archive) = &recordings.archive {
-        let list = |texts: Vec<String>| (!texts.is_empty()).then(|| Value::from(texts));
-        let delete_after_s = archive.delete_after.and_then(|after| number(after.as_secs()));
-        let keys = [
-            ("url", Some(archive.location.url().into())),
-            ("endpoint", text(&archive.endpoint)),
-            ("region", text(&archive.region)),
-            ("ca", path(&archive.ca)),
-            ("credentials_file", path(&archive.credentials_file)),
-            ("instance_metadata", Some(archive.instance_metadata.into())),
-            ("metadata_endpoint", text(&archive.metadata_endpoint)),
-            ("mib_s", number(archive.rate / MIB)),
-            ("delete_after_s", delete_after_s),
-            ("keep_for", archive.keep_for.and_then(|time| number(time.as_secs()))),
-            (
-                "delete_include",
-                list(archive.delete_include.iter().map(Pattern::to_string).collect()),
-            ),
-            ("mixed", list(archive.mixed.clone())),
-            ("virtual_hosted", archive.virtual_hosted.then_some(true.into())),
-            ("credentials_profile", text(&archive.credentials_profile)),
-            ("proxy", text(&archive.proxy)),
-            ("storage_class", text(&archive.storage_class)),
-            ("server_side_encryption", text(&archive.server_side_encryption)),
-            ("kms_key_id", text(&archive.kms_key_id)),
-        ];
-        section("archive", &keys);
     }
 }
 

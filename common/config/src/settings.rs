@@ -3,12 +3,11 @@
 //! Comments, layout and omitted defaults do not show here. Nodes and units are keyed by name, as in `unit.pbx.start`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-
-use toml::Value;
+use std::path::PathBuf;
 
 use crate::monitoring::Monitoring;
-use crate::{Config, key, render};
+use crate::writer::{millis, number, path_near};
+use crate::{Config, render};
 
 /// The value of each key, in TOML notation.
 pub type Settings = BTreeMap<String, String>;
@@ -52,80 +51,32 @@ pub fn differing<'a>(one: &'a Settings, other: &'a Settings) -> impl Iterator<It
 }
 
 pub fn of(config: &Config, monitoring: &Monitoring) -> Settings {
-    let mut settings = Settings::new();
-    let rendered: toml::Table = render(config).parse().expect("`render` writes valid TOML");
-    flatten("", rendered.into(), &mut settings);
-    let directory = config.file.parent().unwrap_or(Path::new("/"));
-    for (key, value) in of_monitoring(monitoring, directory) {
-        settings.extend(value.map(|value| (key.to_owned(), value.to_string())));
+    let mut out = render::write(config, "");
+    // `render` omits `[web]` and `[alerts]`, and these values are not fit for a file, because the URLs are disguised.
+    let near = |file: &PathBuf| path_near(&config.file, file);
+    if let Some(web) = &monitoring.web {
+        out.table("web");
+        out.set("listen", web.listen.to_string());
+        out.optional("cert", web.tls.as_ref().map(|tls| near(&tls.cert)));
+        out.optional("key", web.tls.as_ref().map(|tls| near(&tls.key)));
+        out.optional("token_file", web.token_file.as_ref().map(near));
+        out.optional("password_file", web.password_file.as_ref().map(near));
     }
-    settings
-}
-
-fn flatten(key: &str, value: Value, settings: &mut Settings) {
-    match value {
-        Value::Table(table) => {
-            for (name, value) in table {
-                flatten(&key::join(key, &name), value, settings);
-            }
-        }
-        Value::Array(list) if list.first().is_some_and(Value::is_table) => {
-            // The key of the list itself gets the names of its elements, so that their order is compared too.
-            let mut names = Vec::new();
-            for mut element in list {
-                let name = element.as_table_mut().and_then(|table| table.remove("name"));
-                let name = name.as_ref().and_then(Value::as_str).unwrap_or_default();
-                flatten(&key::join(key, name), element, settings);
-                names.push(name.to_owned());
-            }
-            settings.insert(key.to_owned(), Value::from(names).to_string());
-        }
-        value => drop(settings.insert(key.to_owned(), value.to_string())),
+    let alerts = &monitoring.alerts;
+    out.table("alerts");
+    out.set("min_severity", format!("{:?}", alerts.min_severity).to_lowercase());
+    out.optional("command", alerts.command.clone());
+    if let Some(webhook) = &alerts.webhook {
+        out.set("webhook", disguise(webhook.url.expose()));
+        out.optional("webhook_token_file", webhook.token_file.as_ref().map(near));
+        out.optional("webhook_ca", webhook.ca.as_ref().map(near));
     }
-}
-
-fn of_monitoring(monitoring: &Monitoring, directory: &Path) -> [(&'static str, Option<Value>); 14] {
-    let (web, alerts) = (monitoring.web.as_ref(), &monitoring.alerts);
-    let (tls, webhook) = (web.and_then(|web| web.tls.as_ref()), alerts.webhook.as_ref());
-    let path = |path: Option<&PathBuf>| {
-        path.map(|path| Value::from(path.strip_prefix(directory).unwrap_or(path).to_string_lossy().as_ref()))
-    };
-    let number = |number: u64| i64::try_from(number).ok().map(Value::from);
-    [
-        ("web.listen", web.map(|web| web.listen.to_string().into())),
-        ("web.cert", path(tls.map(|tls| &tls.cert))),
-        ("web.key", path(tls.map(|tls| &tls.key))),
-        ("web.token_file", path(web.and_then(|web| web.token_file.as_ref()))),
-        (
-            "web.password_file",
-            path(web.and_then(|web| web.password_file.as_ref())),
-        ),
-        (
-            "alerts.min_severity",
-            Some(format!("{:?}", alerts.min_severity).to_lowercase().into()),
-        ),
-        ("alerts.command", alerts.command.clone().map(Value::from)),
-        (
-            "alerts.webhook",
-            webhook.map(|webhook| disguise(webhook.url.expose()).into()),
-        ),
-        (
-            "alerts.webhook_token_file",
-            path(webhook.and_then(|webhook| webhook.token_file.as_ref())),
-        ),
-        (
-            "alerts.webhook_ca",
-            path(webhook.and_then(|webhook| webhook.ca.as_ref())),
-        ),
-        (
-            "alerts.more_webhooks",
-            (!alerts.more_webhooks.is_empty())
-                .then(|| Vec::from_iter(alerts.more_webhooks.iter().map(|it| disguise(it.url.expose()))).into()),
-        ),
-        ("alerts.proxy", alerts.proxy.clone().map(Value::from)),
-        ("alerts.timeout_ms", number(crate::check::to_ms(alerts.timeout))),
-        ("alerts.attempts", number(alerts.attempts)),
-    ]
+    let more = alerts.more_webhooks.iter().map(|more| disguise(more.url.expose()));
+    out.list("more_webhooks", more);
+    out.optional("proxy", alerts.proxy.clone());
+    out.set("timeout_ms", millis(alerts.timeout));
+    out.set("attempts", number(alerts.attempts));
+    out.settings
 }
 
 /// Replaces the path of a URL, which may be an access token, by a fingerprint that can still be compared.

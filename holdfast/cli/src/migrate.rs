@@ -438,7 +438,7 @@ impl Migrate {
                 .0;
         }
         if self.pbx.profile.is_some() {
-            text = edit::with_flag(&config.file, &text, "recordings", "keep_ctime")?.0;
+            text = edit::with_values(&config.file, &text, &[("recordings", "keep_ctime", true)])?.0;
         }
         let mut files = Vec::new();
         if let Some(profile) = &self.profile {

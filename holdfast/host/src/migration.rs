@@ -112,7 +112,7 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     let (edited, _) = edit::with_values(
         file,
         &text::read(file)?,
-        &[("mount", "path", &directory.to_string_lossy())],
+        &[("mount", "path", &*directory.to_string_lossy())],
     )?;
     if running.units.is_empty() && !request.dry_run {
         profiles::remove_superseded(file, &request.files)?;

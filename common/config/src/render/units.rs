@@ -1,97 +1,57 @@
 //! Writes the `[[unit]]` tables.
 
-use std::fmt::Write;
+use toml::{Table, Value};
 
-use super::{list, path, quoted};
-use crate::check::to_ms;
-use crate::{Health, Unit, UnitControl};
+use crate::writer::{Writer, millis, path};
+use crate::{Health, Probe, Unit, UnitControl};
 
-pub(super) fn render(out: &mut String, units: &[Unit]) {
-    line!(out, "");
-    line!(
-        out,
-        "# The parts of the PBX. They start in this order on the active node and stop in the reverse order."
-    );
+pub(super) fn write(out: &mut Writer, units: &[Unit]) {
+    out.paragraph(&[
+        "The parts of the PBX. They start in this order on the active node and stop in the reverse order.",
+    ]);
     if units.is_empty() {
-        line!(out, "# [[unit]]");
-        line!(out, "# name = \"pbx\"");
-        line!(
-            out,
-            "# systemd = \"pbx.service\"    # Or compose = \"/path/file.yml\", ocf = \"provider:type\", start = [\"/path/program\"]"
-        );
-        line!(
-            out,
-            "# health_sip = \"udp:127.0.0.1:5060\"    # Also any of health_tcp, health_http and health_command"
-        );
+        out.comment("[[unit]]");
+        out.comment("name = \"pbx\"");
+        out.comment("systemd = \"pbx.service\"    # Or compose = \"/path/file.yml\", ocf = \"provider:type\", start = [\"/path/program\"]");
+        out.comment("health_sip = \"udp:127.0.0.1:5060\"    # Also any of health_tcp, health_http and health_command");
     }
-    for unit in units {
-        let unit = &unit.as_written();
-        line!(out, "[[unit]]");
-        line!(out, "name = {}", quoted(&unit.name));
-        control(out, &unit.control);
-        if let Some(after) = &unit.after {
-            line!(out, "after = {}", list(after));
-        }
-        line!(out, "needs_vip = {}", unit.needs_vip);
-        line!(out, "critical = {}", unit.critical);
-        probes(out, unit);
-        if !unit.calls_command.is_empty() {
-            line!(out, "calls_command = {}", list(&unit.calls_command));
-        }
-        line!(out, "health_every_ms = {}", to_ms(unit.health_every));
-        line!(out, "health_timeout_ms = {}", to_ms(unit.health_timeout));
-        line!(out, "health_grace_ms = {}", to_ms(unit.health_grace));
-        line!(out, "health_failures = {}", unit.health_failures);
-        line!(out, "start_timeout_ms = {}", to_ms(unit.start_timeout));
-        line!(out, "stop_timeout_ms = {}", to_ms(unit.stop_timeout));
-        line!(out, "restarts = {}", unit.restarts);
-        line!(out, "restart_window_ms = {}", to_ms(unit.restart_window));
-        for (key, paths) in [
-            ("compare", &unit.compare),
-            ("requires", &unit.requires),
-            ("links", &unit.links),
-            ("binds", &unit.binds),
-            ("keep_local", &unit.keep_local),
-        ] {
-            if !paths.is_empty() {
-                let paths: Vec<String> = paths.iter().map(|file| path(file)).collect();
-                line!(out, "{key} = [{}]", paths.join(", "));
-            }
-        }
-        for (key, words) in [
-            ("local_data", &unit.local_data),
-            ("version_command", &unit.version_command),
-            ("check_command", &unit.check_command),
-        ] {
-            if !words.is_empty() {
-                line!(out, "{key} = {}", list(words));
-            }
-        }
-        if let Some(limit) = unit.health_overload {
-            line!(out, "health_overload_ms = {}", to_ms(limit));
-        }
-        if let Some(limit) = unit.manual_stop_limit {
-            line!(out, "manual_stop_limit_ms = {}", to_ms(limit));
-        }
-        if !unit.drop_in.is_empty() {
-            line!(out, "drop_in = {}", quoted(&unit.drop_in));
-        }
-        for (key, is_set) in [
-            ("restores_calls", unit.restores_calls),
-            ("cluster_only", unit.cluster_only),
-            ("internal", unit.internal),
-        ] {
-            if is_set {
-                line!(out, "{key} = true");
-            }
-        }
-        line!(out, "");
+    for unit in units.iter().map(Unit::as_written) {
+        out.element("unit", &unit.name);
+        control(out, unit.control);
+        out.optional("after", unit.after);
+        out.set("needs_vip", unit.needs_vip);
+        out.set("critical", unit.critical);
+        probes(out, &unit.probes);
+        out.list("calls_command", unit.calls_command);
+        out.set("health_every_ms", millis(unit.health_every));
+        out.set("health_timeout_ms", millis(unit.health_timeout));
+        out.set("health_grace_ms", millis(unit.health_grace));
+        out.set("health_failures", unit.health_failures);
+        out.set("start_timeout_ms", millis(unit.start_timeout));
+        out.set("stop_timeout_ms", millis(unit.stop_timeout));
+        out.set("restarts", unit.restarts);
+        out.set("restart_window_ms", millis(unit.restart_window));
+        out.list("compare", unit.compare.iter().map(path));
+        out.list("requires", unit.requires.iter().map(path));
+        out.list("links", unit.links.iter().map(path));
+        out.list("binds", unit.binds.iter().map(path));
+        out.list("keep_local", unit.keep_local.iter().map(path));
+        out.list("local_data", unit.local_data);
+        out.list("version_command", unit.version_command);
+        out.list("check_command", unit.check_command);
+        out.optional("health_overload_ms", unit.health_overload.map(millis));
+        out.optional("manual_stop_limit_ms", unit.manual_stop_limit.map(millis));
+        out.optional("drop_in", Some(unit.drop_in).filter(|text| !text.is_empty()));
+        out.flag("restores_calls", unit.restores_calls);
+        out.flag("cluster_only", unit.cluster_only);
+        out.flag("internal", unit.internal);
+        out.line("");
     }
 }
 
-fn control(out: &mut String, control: &UnitControl) {
+fn control(out: &mut Writer, control: UnitControl) {
     match control {
-        UnitControl::Systemd { unit } => line!(out, "systemd = {}", quoted(unit)),
+        UnitControl::Systemd { unit } => out.set("systemd", unit),
         UnitControl::Command {
             start,
             stop,
@@ -99,66 +59,54 @@ fn control(out: &mut String, control: &UnitControl) {
             kill,
             revive,
         } => {
-            let commands = [
-                ("start", start),
-                ("stop", stop),
-                ("status", status),
-                ("kill", kill),
-                ("revive", revive),
-            ];
-            for (key, command) in commands.into_iter().filter(|(_, command)| !command.is_empty()) {
-                line!(out, "{key} = {}", list(command));
-            }
+            out.list("start", start);
+            out.list("stop", stop);
+            out.list("status", status);
+            out.list("kill", kill);
+            out.list("revive", revive);
         }
         UnitControl::Compose(compose) => {
-            line!(out, "compose = {}", path(&compose.file));
-            if let Some(project) = &compose.project {
-                line!(out, "compose_project = {}", quoted(project));
-            }
-            if let Some(socket) = &compose.docker_socket {
-                line!(out, "docker_socket = {}", path(socket));
-            }
+            out.set("compose", path(compose.file));
+            out.optional("compose_project", compose.project);
+            out.optional("docker_socket", compose.docker_socket.map(path));
             if compose.critical_services.is_empty() {
-                line!(out, "non_critical = {}", list(&compose.non_critical));
-            } else {
-                line!(out, "critical_services = {}", list(&compose.critical_services));
+                out.set("non_critical", compose.non_critical);
             }
+            out.list("critical_services", compose.critical_services);
         }
         UnitControl::Ocf(ocf) => {
-            line!(out, "ocf = {}", quoted(&format!("{}:{}", ocf.provider, ocf.agent)));
-            for (name, value) in &ocf.parameters {
-                line!(out, "parameters.{name} = {}", quoted(value));
+            out.set("ocf", format!("{}:{}", ocf.provider, ocf.agent));
+            for (name, value) in ocf.parameters {
+                out.set_nested(&["parameters", &name], value);
             }
         }
     }
 }
 
-fn probes(out: &mut String, unit: &Unit) {
-    if unit.probes.is_empty() {
-        line!(out, "# This unit has no probe, so it is healthy while it runs.");
+fn probes(out: &mut Writer, probes: &[Probe]) {
+    if probes.is_empty() {
+        out.comment("This unit has no probe, so it is healthy while it runs.");
     }
-    let written: Vec<(&str, String)> = unit
-        .probes
-        .iter()
-        .map(|probe| match &probe.health {
-            Health::Command(command) => ("health_command", list(command)),
-            Health::Tcp(address) => ("health_tcp", quoted(&address.to_string())),
-            Health::Http(url) => ("health_http", quoted(url)),
-            Health::Sip(target) => ("health_sip", quoted(&target.to_string())),
-        })
-        .zip(&unit.probes)
-        .map(|((key, target), probe)| match &probe.service {
-            Some(service) => (key, format!("{{ service = {}, target = {target} }}", quoted(service))),
-            None => (key, target),
-        })
-        .collect();
     for key in ["health_command", "health_tcp", "health_http", "health_sip"] {
-        let of_key = written.iter().filter(|(other, _)| *other == key);
-        let values: Vec<&str> = of_key.map(|(_, value)| value.as_str()).collect();
-        match values.as_slice() {
-            [] => {}
-            [value] => line!(out, "{key} = {value}"),
-            several => line!(out, "{key} = [{}]", several.join(", ")),
+        let of_key = probes.iter().map(key_and_value).filter(|(other, _)| *other == key);
+        let mut values = Vec::from_iter(of_key.map(|(_, value)| value));
+        match values.len() {
+            1 => out.set(key, values.remove(0)),
+            _ => out.list(key, values),
         }
     }
+}
+
+fn key_and_value(probe: &Probe) -> (&'static str, Value) {
+    let (key, target) = match &probe.health {
+        Health::Command(command) => ("health_command", Value::from(command.clone())),
+        Health::Tcp(address) => ("health_tcp", address.to_string().into()),
+        Health::Http(url) => ("health_http", url.as_str().into()),
+        Health::Sip(target) => ("health_sip", target.to_string().into()),
+    };
+    let Some(service) = probe.service.clone() else {
+        return (key, target);
+    };
+    let fields = [("service".to_owned(), service.into()), ("target".to_owned(), target)];
+    (key, Value::Table(Table::from_iter(fields)))
 }

@@ -41,6 +41,20 @@ fn only_the_changed_values_change() {
     assert_eq!(merged(&target, &source), target.replace("5432", "5433"));
 }
 
+#[test]
+fn a_change_to_any_probe_of_a_service_is_shared() {
+    let target = GOOD.to_owned()
+        + r#"[[unit]]
+name = "containers"
+compose = "/opt/pbx/compose.yml"
+health_tcp = [{ service = "a", target = "127.0.0.1:7001" }, { service = "b", target = "127.0.0.1:7002" }]
+"#;
+    for port in ["7001", "7002"] {
+        let source = target.replace(port, "7003");
+        assert_eq!(merged(&target, &source), source);
+    }
+}
+
 const VIP_OPTIONS: &str = r#"
 additional_addresses = ["fd00::130/64", "192.168.5.10/24 dev eth1"]
 acquire = ["/bin/acquire", "a \"b\""]

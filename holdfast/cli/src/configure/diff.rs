@@ -43,10 +43,11 @@ impl Diff {
     }
 }
 
-/// Releases up to 0.5.0 do not report these keys if their file omits them. That is no difference between the files, and
-/// it ends with the upgrade.
+/// Releases up to 0.5.0 do not report these keys if their file omits them, nor a probe by its position in a list. That
+/// is no difference between the files, and it ends with the upgrade.
 fn is_omitted_by_older_releases(key: &str) -> bool {
-    key == "timers.hold_ms" || settings::section(key) == "floors"
+    let section = settings::section(key);
+    key == "timers.hold_ms" || section == "floors" || (section == "unit" && key.contains('['))
 }
 
 struct Comparison<'a> {
