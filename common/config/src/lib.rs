@@ -9,6 +9,7 @@
 //! services (`service_files`).
 
 pub mod agent_arguments;
+pub mod assignments;
 pub mod atomic_file;
 pub mod binds;
 mod check;

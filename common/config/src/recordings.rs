@@ -9,13 +9,13 @@ use std::time::Duration;
 use glob::Pattern;
 use serde::Deserialize;
 
-use crate::Config;
 use crate::defaults::MIB;
 use crate::document::Document;
 use crate::monitoring::alerts::check_url;
 use crate::monitoring::secret::read_private;
 use crate::monitoring::web::certificates;
 use crate::monitoring::{FileError, Secret};
+use crate::{Config, assignments};
 
 const DAY_S: u64 = 24 * 3600;
 const DURATION_S_MAX: u64 = 100 * 366 * DAY_S;
@@ -197,21 +197,15 @@ impl AccessKey {
     /// Reads lines of `NAME=value`, or a profile of an AWS credentials file. It uses the named profile, or else the
     /// only one, or else `[default]`.
     fn parse(text: &str, profile: Option<&str>) -> Option<Self> {
-        let (mut section, mut profiles) = ("default", std::collections::BTreeMap::<_, Vec<_>>::new());
-        let lines = text.lines().map(str::trim);
-        for line in lines.filter(|line| !line.starts_with(['#', ';'])) {
-            if let Some(rest) = line.strip_prefix('[') {
-                section = rest.split(']').next()?.trim().trim_start_matches("profile ").trim();
-            } else if let Some((name, value)) = line.trim_start_matches("export ").split_once('=') {
-                let value = match value.trim().split_once(char::is_whitespace) {
-                    Some((value, comment)) if comment.trim_start().starts_with(['#', ';']) => value,
-                    _ => value.trim(),
-                };
-                profiles
-                    .entry(section)
-                    .or_default()
-                    .push((name.trim(), value.trim_matches(['"', '\''])));
-            }
+        let mut profiles = std::collections::BTreeMap::<_, Vec<_>>::new();
+        for (section, name, value) in assignments::in_sections(text) {
+            let section = section.trim_start_matches("profile ").trim();
+            let value = match value.split_once(char::is_whitespace) {
+                Some((value, comment)) if comment.trim_start().starts_with(['#', ';']) => value,
+                _ => value,
+            };
+            let pairs = profiles.entry(if section.is_empty() { "default" } else { section });
+            pairs.or_default().push((name, assignments::unquote(value)));
         }
         let only = profiles.keys().next().copied().filter(|_| profiles.len() == 1);
         let pairs = profiles.get(profile.or(only).unwrap_or("default"))?;

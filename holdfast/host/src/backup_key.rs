@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use holdfast_config::text;
+use holdfast_config::{assignments, text};
 use holdfast_proto::control::SharedFile;
 
 use crate::files::entries;
@@ -71,20 +71,10 @@ fn unused_in(home: &Path) -> Vec<PathBuf> {
 }
 
 fn repository(settings: &str) -> Option<String> {
-    let value = |start: &str| {
-        let mut lines = settings.lines().rev();
-        let value = lines.find_map(|line| line.trim().strip_prefix(start))?;
-        Some(value.trim_matches(['"', '\'']).to_owned())
-    };
-    let from_file = || {
-        Some(
-            text::read(value("RESTIC_REPOSITORY_FILE=")?.as_ref())
-                .ok()?
-                .trim()
-                .to_owned(),
-        )
-    };
-    value("RESTIC_REPOSITORY=").or_else(from_file)
+    let value = |name| assignments::values(settings, name).last();
+    let from_file = || text::read(value("RESTIC_REPOSITORY_FILE")?.as_ref()).ok();
+    let repository = value("RESTIC_REPOSITORY").map(str::to_owned).or_else(from_file)?;
+    Some(repository.trim().to_owned())
 }
 
 fn named_by(options: &str, home: &Path) -> Vec<SharedFile> {

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_config::assignments;
 use holdfast_config::preflight::files::find_program;
 use holdfast_proto::setup::backup_settings::Stage;
 use holdfast_proto::setup::{BackupSettings, BackupsSetUp};
@@ -80,10 +81,7 @@ fn schedule_file() -> PathBuf {
 /// Returns the schedule that an earlier setup has written.
 pub fn installed_calendar() -> Option<String> {
     let text = fs::read_to_string(schedule_file()).ok()?;
-    text.lines()
-        .rev()
-        .find_map(|line| line.strip_prefix("OnCalendar="))
-        .map(str::to_owned)
+    assignments::values(&text, "OnCalendar").last().map(str::to_owned)
 }
 
 pub fn set_up(config_file: &Path, settings: &BackupSettings) -> Result<BackupsSetUp> {

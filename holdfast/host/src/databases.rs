@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use holdfast_config::Config;
+use holdfast_config::{Config, assignments};
 use holdfast_system::escape;
 use holdfast_system::processes::Process;
 
@@ -97,13 +97,9 @@ fn data_directory(server: &Process, configured: Option<PathBuf>) -> Option<PathB
 
 /// Reads `--key=value` or `key = value`, if it is one of the options above.
 fn mysql_option(line: &str) -> Option<(String, PathBuf)> {
-    let (key, value) = line.split_once('=')?;
-    let key = key
-        .trim()
-        .trim_start_matches("--")
-        .replace('-', "_")
-        .replace("loose_", "");
-    let value = Path::new(value.trim().trim_matches(['"', '\'']));
+    let (key, value) = assignments::split(line)?;
+    let key = key.trim_start_matches("--").replace('-', "_").replace("loose_", "");
+    let value = Path::new(assignments::unquote(value));
     let directory = match key.as_str() {
         key if MYSQL_DIRECTORIES.contains(&key) => value,
         key if MYSQL_FILES.contains(&key) => value.parent()?,

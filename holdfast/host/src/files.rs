@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::monitoring::WEB_TOKEN;
-use holdfast_config::{Config, ConfigError, atomic_file, defaults, edit, text};
+use holdfast_config::{Config, ConfigError, assignments, atomic_file, defaults, edit, text};
 use holdfast_proto::control::{Configuration, SharedFile};
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
@@ -78,10 +78,10 @@ fn of_units(config: &Config) -> impl Iterator<Item = PathBuf> {
 }
 
 pub(crate) fn named_by_backup(settings: &str) -> impl Iterator<Item = PathBuf> {
-    let assignments = settings.lines().filter_map(|line| line.trim().split_once('='));
-    assignments
-        .filter(|(name, _)| ["RESTIC_PASSWORD_FILE", "RESTIC_REPOSITORY_FILE", "RESTIC_CACERT"].contains(name))
-        .map(|(_, value)| value.trim_matches(['"', '\'']).into())
+    const NAMES: [&str; 3] = ["RESTIC_PASSWORD_FILE", "RESTIC_REPOSITORY_FILE", "RESTIC_CACERT"];
+    let all = settings.lines().filter_map(assignments::variable);
+    all.filter(|(name, _)| NAMES.contains(name))
+        .map(|(_, value)| value.into())
 }
 
 /// Returns the paths of a directory's entries, or nothing if it cannot be read.

@@ -12,7 +12,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_config::{Config, Unit, UnitControl, edit, preflight, text};
+use holdfast_config::{Config, Unit, UnitControl, assignments, edit, preflight, text};
 use holdfast_fuse_mount::occupant;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_proto::software::ImageRequest;
@@ -323,9 +323,7 @@ fn boot_mounts(directory: &Path) -> Result<Vec<String>> {
     for file in
         files::entries(Path::new(files::SYSTEMD)).filter(|file| file.extension().is_some_and(|it| it == "mount"))
     {
-        let unit = read(&file)?;
-        let mut assignments = unit.lines().filter_map(|line| line.split_once('='));
-        if assignments.any(|(key, point)| key.trim() == "Where" && Path::new(point.trim()).starts_with(directory)) {
+        if assignments::values(&read(&file)?, "Where").any(|point| Path::new(point).starts_with(directory)) {
             found.push(format!(
                 "{} mounts a volume in {name}. Disable that unit and move its file away, but leave the volume mounted",
                 escape::path(file)

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
+use holdfast_config::assignments;
 
 use self::edit::{Format, assigns};
 pub(crate) use self::reload::is_remembered;
@@ -81,12 +82,7 @@ pub fn commands_to_add(present: IpAddr, new: &str) -> Result<Vec<String>> {
         bail!("no interface has {present}")
     };
     let new = &format!("{new}/{}", address.split_once('/').map_or("32", |(_, prefix)| prefix));
-    let value = |file: String, key: &str| {
-        text_of(file)
-            .lines()
-            .find_map(|line| line.strip_prefix(key))
-            .map(str::to_owned)
-    };
+    let value = |file: String, key: &str| assignments::values(&text_of(file), key).next().map(str::to_owned);
     let write = |text: String, how: &str, file: &str| {
         format!("{} {how}{}", shell_line(&["printf", &text]), shell_line(&[file]))
     };
@@ -99,11 +95,9 @@ pub fn commands_to_add(present: IpAddr, new: &str) -> Result<Vec<String>> {
     // has generated it. The other candidates are ifupdown and NetworkManager.
     let network = value(
         format!("/run/systemd/netif/links/{}", index.trim_end_matches(':')),
-        "NETWORK_FILE=",
+        "NETWORK_FILE",
     );
-    let network = network
-        .as_deref()
-        .and_then(|file| file.trim_matches('"').rsplit('/').next());
+    let network = network.as_deref().and_then(|file| file.rsplit('/').next());
     let connection = output(&[
         "nmcli",
         "--escape",
@@ -120,7 +114,7 @@ pub fn commands_to_add(present: IpAddr, new: &str) -> Result<Vec<String>> {
             let directories = [NETPLAN, "/run/netplan", "/lib/netplan"].into_iter();
             let files = directories.flat_map(|directory| with_extension(directory.as_ref(), "yaml"));
             let file = format!("{NETPLAN}/{}", last_netplan_name(files));
-            let kind = value(format!("/sys/class/net/{interface}/uevent"), "DEVTYPE=")
+            let kind = value(format!("/sys/class/net/{interface}/uevent"), "DEVTYPE")
                 .filter(|it| ["bond", "bridge", "vlan"].contains(&&**it));
             let kind = kind.as_deref().unwrap_or("ethernet");
             vec![

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use yaml_rust2::{Yaml, YamlLoader};
 
+use crate::assignments;
 use crate::preflight::files::{Lookup, look_up};
 use crate::{Compose, Unit, UnitControl};
 
@@ -37,14 +38,8 @@ impl Compose {
     /// Returns the files that `docker compose` would merge in the file's directory. This reads that directory.
     pub fn files(&self) -> Vec<PathBuf> {
         let variables = std::fs::read_to_string(self.file.with_file_name(".env")).unwrap_or_default();
-        let mut lists = variables
-            .lines()
-            .filter_map(|line| line.trim().trim_start_matches("export ").strip_prefix("COMPOSE_FILE="));
-        let names = lists
-            .next_back()
-            .unwrap_or_default()
-            .trim_matches(['"', '\''])
-            .split(':');
+        let list = assignments::values(&variables, "COMPOSE_FILE").last();
+        let names = list.unwrap_or_default().split(':');
         let listed = Vec::from_iter(names.map(|name| self.file.with_file_name("").join(name).components().collect()));
         if listed.contains(&self.file) {
             return listed;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use holdfast_system::accounts::Account;
 
 use super::{Checked, regular_file};
+use crate::assignments;
 
 const KEY: &str = "systemd";
 /// Where systemd looks for a service, in its order of precedence.
@@ -97,11 +98,8 @@ fn check_settings(files: Vec<PathBuf>, mount: &Path, checked: &mut Checked) {
         .replace("\\\n", " ");
     checked.programs.extend(files);
     let values = |wanted: &str| {
-        let assignments = text.lines().filter_map(|line| line.split_once('='));
-        let values = assignments
-            .rev()
-            .filter(|(key, _)| key.trim() == wanted)
-            .map(|(_, value)| value.trim());
+        let all = text.lines().rev().filter_map(assignments::split);
+        let values = all.filter(|(key, _)| *key == wanted).map(|(_, value)| value);
         // An empty value resets the list, so the assignments are read from the last one back to an empty one.
         Vec::from_iter(values.take_while(|value| !value.is_empty()))
     };

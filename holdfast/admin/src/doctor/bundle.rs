@@ -13,7 +13,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use holdfast_config::preflight::files::find_program;
 use holdfast_config::redact::Redactor;
-use holdfast_config::text;
+use holdfast_config::{assignments, text};
 use holdfast_monitoring::clock::Clock;
 use holdfast_system::program::Output;
 use holdfast_system::{Limit, Program, escape};
@@ -199,10 +199,7 @@ impl Contents {
     async fn add_system(&mut self) {
         let kernel = rustix::system::uname();
         let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
-        let system = release
-            .lines()
-            .find_map(|line| line.strip_prefix("PRETTY_NAME="))
-            .unwrap_or_default();
+        let system = assignments::values(&release, "PRETTY_NAME").last().unwrap_or_default();
         let version = holdfast_config::version::full();
         let kernel = kernel.release().to_string_lossy();
         self.add(

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use holdfast_config::assignments;
 use holdfast_host::files::entries;
 
 /// Where certbot keeps its files unless it is told otherwise.
@@ -64,10 +65,10 @@ pub(super) fn renewal_of(text: &str, certbot: &Path) -> Renewal {
             .files
             .extend(entries(&certbot.join("renewal-hooks")).flat_map(|kind| entries(&kind)));
         let settings = beginning_of(&certbot.join(format!("renewal/{}.conf", name.display())));
-        for (key, value) in settings.lines().filter_map(|line| line.split_once('=')) {
+        for (key, value) in settings.lines().filter_map(assignments::split) {
             let words = value.split(|character: char| character.is_whitespace() || "\"',;&|".contains(character));
             let paths = words.filter(|word| word.starts_with('/')).map(PathBuf::from);
-            match key.trim() {
+            match key {
                 "webroot_path" => renewal.web_roots.extend(paths),
                 key if key.ends_with("_credentials") => renewal.files.extend(paths),
                 // Only scripts count. The other files in a hook's command are usually those that it writes.

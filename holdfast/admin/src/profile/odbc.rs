@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use holdfast_config::assignments;
+
 use super::dependencies::beginning_of;
 
 /// Returns the files that unixODBC needs besides `sources` (odbc.ini): `drivers` (odbcinst.ini), and the library of
@@ -22,20 +24,11 @@ pub(super) fn odbc_files(sources: &Path, drivers: &Path) -> Vec<PathBuf> {
 
 /// Returns each section of an INI file that has the key `Driver`, with its value.
 fn odbc_drivers(file: &Path) -> Vec<(String, String)> {
-    let text = beginning_of(file);
-    let mut section = "";
-    let mut found = Vec::new();
-    for line in text.lines().map(str::trim) {
-        if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-            section = name;
-        } else if let Some((key, value)) = line.split_once('=')
-            && ["driver", "driver64"].contains(&key.trim().to_lowercase().as_str())
-            && !value.trim().is_empty()
-        {
-            found.push((section.to_owned(), value.trim().to_owned()));
-        }
-    }
-    found
+    let is_driver = |key: &str| ["driver", "driver64"].contains(&key.to_lowercase().as_str());
+    assignments::in_sections(&beginning_of(file))
+        .filter(|(_, key, value)| is_driver(key) && !value.is_empty())
+        .map(|(section, _, value)| (section.to_owned(), value.to_owned()))
+        .collect()
 }
 
 #[cfg(test)]

@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use holdfast_config::Config;
+use holdfast_config::{Config, assignments};
 use holdfast_health::status::words;
 use holdfast_proto::software::{Entry, Tree};
 use holdfast_system::accounts::Account;
 use holdfast_system::{escape, systemctl};
 
 use super::files::{CRON_D, Source, decode, encode, is_executable, is_periodic, name_of};
-use super::text::{self, assignment};
+use super::text;
 use super::usage::Usage;
 use super::{Fate, Server};
 use crate::compared;
@@ -60,7 +60,7 @@ impl Server {
                             Some(job) if take(Usage::of_line(disk, &job), None) => {
                                 copy.extend([std::mem::take(&mut variables), job.with_user()]);
                             }
-                            None if assignment(line).is_some() => variables += line,
+                            None if assignments::variable(line).is_some() => variables += line,
                             _ => {}
                         }
                     }

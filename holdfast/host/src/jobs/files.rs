@@ -12,10 +12,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use holdfast_config::atomic_file;
+use holdfast_config::{assignments, atomic_file};
 use holdfast_system::{escape, links, mounts, transient};
 
-use super::text::values;
 use crate::files::entries;
 use crate::{output, run};
 
@@ -248,7 +247,10 @@ pub(super) struct Timer {
 impl Timer {
     fn read(disk: &Disk, directories: &[PathBuf], name: String, is_enabled: bool, user: Option<&str>) -> Option<Self> {
         let schedule = unit_files(disk, directories, &name);
-        let named = schedule.iter().flat_map(|file| values(&file.text, "Unit")).last();
+        let named = schedule
+            .iter()
+            .flat_map(|file| assignments::values(&file.text, "Unit"))
+            .last();
         let service = named.map_or_else(|| name.replace(".timer", ".service"), str::to_owned);
         let commands = unit_files(disk, directories, &service);
         (!commands.is_empty()).then_some(Self {

@@ -1,5 +1,7 @@
 //! Reads and edits the lines of crontabs, scripts and services. Nothing here touches a file.
 
+use holdfast_config::assignments::{self, values};
+
 /// Ties a shell to the mount on the active node. Elsewhere the shell ends: with 0 on a standby, and with an error if the
 /// role is unknown.
 const SHELL_GUARD: &str = "/usr/bin/holdfast if-active --shell || exit $(($? - 1))";
@@ -35,20 +37,6 @@ pub(super) fn has_lasting_guard(text: &str) -> bool {
 
 fn is_operator(rest: &str) -> bool {
     rest.starts_with([';', '&', '|', ')', '<', '>', '#']) || rest.starts_with("2>")
-}
-
-/// Returns the name and the value of a line such as `NAME = "value"`.
-pub(super) fn assignment(line: &str) -> Option<(&str, &str)> {
-    let (name, value) = line.split_once('=')?;
-    let name = name.trim_ascii();
-    let is_name = !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
-    is_name.then(|| (name, value.trim_ascii().trim_matches(['"', '\''])))
-}
-
-/// Returns the values that a text assigns to this name, in their order.
-pub(super) fn values<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
-    let all = text.lines().filter_map(assignment);
-    all.filter(move |(found, _)| *found == name).map(|(_, value)| value)
 }
 
 fn is_shell(program: &str) -> bool {
@@ -156,11 +144,11 @@ pub(super) fn service_as_script(service: &str) -> String {
     let mut settings = String::new();
     let mut commands = String::new();
     for line in service.replace("\\\n", " ").replace("%h", "$HOME").lines() {
-        let Some((name, value)) = line.split_once('=').filter(|_| !is_comment(line)) else {
+        let Some((name, value)) = assignments::split(line) else {
             continue;
         };
-        let value = value.trim_ascii().trim_start_matches(['-', '+', '!', ':', '@']);
-        match name.trim_ascii() {
+        let value = value.trim_start_matches(['-', '+', '!', ':', '@']);
+        match name {
             "Description" | "Documentation" => {}
             "Environment" => settings += &format!("export {value}\n"),
             "EnvironmentFile" => settings += &format!(". {value}\n"),
@@ -191,7 +179,7 @@ pub(super) fn guard_service(text: &str) -> Result<String, Obstacle> {
     let mut is_continued = false;
     for line in text.split_inclusive('\n') {
         let is_command = !is_continued
-            && assignment(line).is_some_and(|(name, value)| {
+            && assignments::variable(line).is_some_and(|(name, value)| {
                 ["ExecCondition", "ExecStart", "ExecStop"]
                     .iter()
                     .any(|start| name.starts_with(start))

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
+use holdfast_config::assignments;
 use holdfast_system::links;
 
 use super::files::{Disk, Timer, decode, is_executable, is_in_system, name_of, path_of, read};
@@ -56,7 +57,7 @@ pub(super) struct Usage {
 impl Usage {
     pub(super) fn of_line(disk: &Disk, job: &CronLine<'_>) -> Self {
         let mut variables = login(disk, job.user);
-        let settings = job.above.lines().filter_map(text::assignment);
+        let settings = job.above.lines().filter_map(assignments::variable);
         variables.extend(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
         variables.insert("PWD".to_owned(), variables["HOME"].clone());
         let mut reader = Reader::new(disk, job.command);
@@ -73,7 +74,7 @@ impl Usage {
 
     pub(super) fn of_timer(disk: &Disk, timer: &Timer) -> Self {
         let service = timer.code();
-        let user = timer.user.as_deref().or(text::values(&service, "User").last());
+        let user = timer.user.as_deref().or(assignments::values(&service, "User").last());
         let mut variables = login(disk, user.unwrap_or("root"));
         if timer.user.is_some() {
             variables.insert("PWD".to_owned(), variables["HOME"].clone());
@@ -231,7 +232,9 @@ impl<'a> Reader<'a> {
                 continue;
             } else if let Some(file) = text.strip_prefix('>') {
                 self.mention(file, variables);
-            } else if let Some((name, value)) = text::assignment(&text.replacen("+=", "=", 1)).filter(|_| may_assign) {
+            } else if let Some((name, value)) =
+                assignments::variable(&text.replacen("+=", "=", 1)).filter(|_| may_assign)
+            {
                 for part in parts(value).chain([value]).filter(|part| part.starts_with(['/', '~'])) {
                     self.mention(part, variables);
                 }

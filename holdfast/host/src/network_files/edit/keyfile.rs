@@ -2,13 +2,15 @@
 
 use std::net::IpAddr;
 
+use holdfast_config::assignments;
+
 use super::{Lines, bequeath, is_address};
 
 /// Returns the comma-separated parts of a line's value, if its key begins with `address` in any case.
 fn address_parts(line: &str) -> Option<Vec<&str>> {
-    let (key, value) = line.split_once('=')?;
-    let is_address_key = key.trim().to_ascii_lowercase().starts_with("address");
-    is_address_key.then(|| value.trim().trim_end_matches(';').split([',', ';']).collect())
+    let (key, value) = assignments::split(line)?;
+    let is_address_key = key.to_ascii_lowercase().starts_with("address");
+    is_address_key.then(|| value.trim_end_matches(';').split([',', ';']).collect())
 }
 
 fn position_of(lines: &Lines, address: IpAddr) -> Option<usize> {
