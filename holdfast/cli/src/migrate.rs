@@ -205,10 +205,10 @@ impl Migrate {
                 )?),
             };
         }
-        self.profile = match self.pbx.profile {
+        self.profile = match &self.pbx.profile {
             Some(profile) => {
                 profile.note_ambiguity();
-                Some(Definition::load_installed(&profile.source())?)
+                Some(Definition::load_installed(profile.source())?)
             }
             None => None,
         };

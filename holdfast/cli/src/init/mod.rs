@@ -82,7 +82,7 @@ impl Init {
         let nodes = parse::nodes(&self.nodes)?;
         let is_ipv6 = nodes.iter().any(|node| node.address.is_ipv6());
         let vip = self.vip.as_deref().map(|vip| parse::vip(vip, is_ipv6)).transpose()?;
-        let profile = self.profile.map(Profile::load).transpose()?;
+        let profile = self.profile.as_ref().map(Profile::load).transpose()?;
         self.check_profile(profile.as_ref(), vip.map(|(address, _)| address))?;
         let priorities = parse::priorities(&self.priorities, &nodes)?;
         let staged = directories::OutputDirectory::begin(&self.out)?;
@@ -178,7 +178,7 @@ impl Init {
 
     /// Returns the instructions that the command prints at its end.
     fn next_steps(&self, nodes: &[Node]) -> Result<String> {
-        let profile = self.profile.map(Profile::load).transpose()?;
+        let profile = self.profile.as_ref().map(Profile::load).transpose()?;
         let out = holdfast_system::escape::path(&self.out);
         let mut text = format!(
             "Created cluster {} in {out}, with a configuration directory for each node:\n",

@@ -5,51 +5,36 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use clap::ValueEnum;
 use holdfast_admin::error::{Error, Result};
 use holdfast_admin::profile::Profile as Definition;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Profile {
-    Portsip,
-    Kamailio,
-    Asterisk,
-    /// The name of another built-in profile, or a directory.
-    #[value(skip)]
-    Other(&'static str),
-}
+/// The name of a built-in profile, or a directory, as it was typed.
+#[derive(Debug, Clone)]
+pub struct Profile(String);
 
 impl Profile {
     pub(crate) fn parse(text: &str) -> std::result::Result<Self, String> {
         let checked = Definition::load(text).and_then(|profile| profile.check_units());
         checked.map_err(|error| describe(&error))?;
-        // The text is leaked, because this released type must stay `Copy`. A process parses only one command line.
-        Ok(Self::from_str(text, false).unwrap_or_else(|_| Self::Other(text.to_owned().leak())))
+        Ok(Self(text.to_owned()))
     }
 
-    /// Returns the value as it was typed.
-    pub(crate) fn source(self) -> String {
-        match self {
-            Self::Other(source) => source.to_owned(),
-            named => named
-                .to_possible_value()
-                .map(|value| value.get_name().to_owned())
-                .unwrap_or_default(),
-        }
+    pub(crate) fn source(&self) -> &str {
+        &self.0
     }
 
     /// Prints a note if the name is both that of a built-in profile and that of a profile in the current directory.
-    pub(crate) fn note_ambiguity(self) {
+    pub(crate) fn note_ambiguity(&self) {
         let source = self.source();
-        if holdfast_host::profiles::digest(&source).is_some() && Path::new(&source).join("profile.toml").exists() {
+        if holdfast_host::profiles::digest(source).is_some() && Path::new(source).join("profile.toml").exists() {
             crate::output::complain(&format!(
                 "Using the built-in profile {source}. For the directory of that name, write --profile ./{source}"
             ));
         }
     }
 
-    pub(crate) fn load(self) -> Result<Definition> {
-        Definition::load(&self.source()).map_err(invalid)
+    pub(crate) fn load(&self) -> Result<Definition> {
+        Definition::load(&self.0).map_err(invalid)
     }
 }
 

@@ -77,7 +77,7 @@ impl Options {
             "{} holds the CA of another cluster. Move it away first",
             escape::path(into.join("ca"))
         );
-        if let Some(profile) = self.profile {
+        if let Some(profile) = &self.profile {
             profile.note_ambiguity();
         }
         let nodes = self.nodes()?;
@@ -102,7 +102,7 @@ impl Options {
             interface: None,
             socket: None,
             log_mib: self.log_mib,
-            profile: self.profile,
+            profile: self.profile.clone(),
             public_address: self.public_address,
             virtual_machines: self.virtual_machines,
             priorities: self.priorities.clone(),
@@ -141,7 +141,7 @@ impl Options {
                  to `holdfast migrate`",
                 vip.address
             );
-            if let Some(profile) = self.profile {
+            if let Some(profile) = &self.profile {
                 let placeholders = Placeholders::new(vip.address, &config.mount.path, self.public_address)?;
                 let profile = profile.load()?;
                 let fill = |text: &str| placeholders.fill(text);
@@ -166,7 +166,7 @@ impl Options {
         if self.virtual_machines || !timers::is_virtual_machine() {
             return Ok(text);
         }
-        let profile = self.profile.map(Profile::load).transpose()?;
+        let profile = self.profile.as_ref().map(Profile::load).transpose()?;
         let timeout = timers::suitable(true, timers::restores_calls(&config.units, profile.as_ref()));
         say(&format!(
             "This is a virtual machine, which a backup may pause. A node is therefore replaced only after {} s of silence. \

@@ -82,12 +82,12 @@ impl Setup {
                 escape::path(&ca)
             ))?;
         }
-        if let Some(profile) = self.options.profile
+        if let Some(profile) = &self.options.profile
             && profile.load()?.needs_migration()
         {
             say(&format!(
                 "\nNext, run `holdfast migrate --profile {}` on the server that has the PBX's data.",
-                holdfast_host::shell_line(&[escape::printable(&profile.source())])
+                holdfast_host::shell_line(&[escape::printable(profile.source())])
             ))?;
         } else if config.units.is_empty() {
             say(

@@ -209,11 +209,11 @@ impl UpdateProfile {
             !config.units.is_empty(),
             "the cluster has no PBX yet. Run `holdfast migrate` first"
         );
-        if let Some(profile) = self.profile {
+        if let Some(profile) = &self.profile {
             profile.note_ambiguity();
         }
-        let named = self.profile.map(Profile::source);
-        if let Some(source) = named.as_ref().or(record.map(|record| &record.source)) {
+        let named = self.profile.as_ref().map(Profile::source);
+        if let Some(source) = named.or(record.map(|record| record.source.as_str())) {
             let profile = Definition::load_installed(source)
                 .with_context(|| format!("loading the profile {}; --profile names another", printable(source)))?;
             profile.check_units()?;
