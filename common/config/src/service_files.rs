@@ -6,10 +6,10 @@
 //!   directory is replicated. It removes those that the configuration does not call for.
 //! * vip-agent keeps `holdfast-permit@.service` up to date if a unit is a systemd service, and
 //!   `holdfast-shutdown@.service` if such a unit restores its calls after a failover.
-//! * `holdfast_host::services::take_over` writes `freepbx.service.d/holdfast-freepbx.conf` when it takes FreePBX's
+//! * `holdfast_cluster::server::services::take_over` writes `freepbx.service.d/holdfast-freepbx.conf` when it takes FreePBX's
 //!   service over.
 //!
-//! `holdfast_host::services::remove_drop_ins` removes all of them when a server leaves its cluster. The package's
+//! `holdfast_cluster::server::services::remove_drop_ins` removes all of them when a server leaves its cluster. The package's
 //! script `deploy/debian/holdfast.postrm` removes them too. It runs when the programs are gone, so it has its own list,
 //! which a test below compares with this one.
 

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
 
 #[derive(Default)]
-pub(crate) struct OpenFiles {
+pub struct OpenFiles {
     entries: Mutex<HashMap<Ino, Entry>>,
     /// The files that were opened or closed since the last call of `Recordings::take_used`. `None` means that they are
     /// not being collected.

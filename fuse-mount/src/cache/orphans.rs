@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 const SCANS: u32 = 360;
 
 #[derive(Default)]
-pub(crate) struct Orphans {
+pub struct Orphans {
     known: Mutex<HashSet<Ino>>,
     scans_left: AtomicU32,
     creating: AtomicUsize,

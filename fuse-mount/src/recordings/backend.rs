@@ -18,7 +18,7 @@ use std::sync::atomic::AtomicUsize;
 
 pub(crate) struct Keeping<B> {
     pub(crate) inner: Arc<B>,
-    pub(crate) recordings: Arc<Recordings>,
+    pub recordings: Arc<Recordings>,
     pub(crate) read_pool: Arc<ReadPool>,
 }
 

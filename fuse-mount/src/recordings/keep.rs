@@ -7,9 +7,9 @@
 use super::{Changed, Place, ROOT, Recordings, is_recording};
 use crate::protocol::reply::{self, Refuse};
 use crate::read_pool::{PendingReply, ReadPool};
+use crate::recordings::interrupted::part_name;
 use bytes::Bytes;
 use fuser::Errno;
-use holdfast_recordings::interrupted::part_name;
 use holdfast_replicator::write::request::{Failure, Request, Wait};
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::recordings::Reason;

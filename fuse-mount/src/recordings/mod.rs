@@ -6,10 +6,13 @@
 
 mod aliases;
 mod backend;
+pub mod directories;
+pub mod interrupted;
 mod keep;
-mod moves;
+pub mod moves;
 mod names;
-pub mod session;
+pub mod sparse;
+pub mod wav;
 
 pub use crate::options::RecordingRules;
 pub(crate) use backend::Keeping;
@@ -24,7 +27,7 @@ use crate::options::{ClassRule, Options};
 use crate::protocol::class;
 use aliases::Aliases;
 use bytes::Bytes;
-use holdfast_recordings::{Directory, Error, sparse, wav};
+use directories::Directory;
 use holdfast_replicator::write::request::{Failure, Request, Scope, Wait};
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::record::Inode;
@@ -108,7 +111,7 @@ impl Drop for Deletion<'_> {
 }
 
 impl Recordings {
-    pub(crate) fn new(
+    pub fn new(
         backend: Arc<dyn Backend>,
         open_files: Arc<OpenFiles>,
         (orphans, forgotten): (Arc<Orphans>, Sender<Ino>),
@@ -159,7 +162,7 @@ impl Recordings {
 
     /// Implements `Backend::abandon`.
     fn abandon(&self, ino: Ino) -> bool {
-        let read = |offset, len| (self.backend.read(ino, offset, len)).map_err(|why| Error::Volume(why.into()));
+        let read = |offset, len| self.backend.read(ino, offset, len);
         let patches = || {
             let size = self.backend.getattr(ino).ok()?.size;
             wav::inspect(&read, size).ok()??.patches.ok()
@@ -172,7 +175,7 @@ impl Recordings {
         needs_repair
     }
 
-    fn is_too_sparse(&self, ino: Ino, inode: &Inode) -> Result<bool, Failure> {
+    pub fn is_too_sparse(&self, ino: Ino, inode: &Inode) -> Result<bool, Failure> {
         sparse::is_too_sparse(inode.size, || self.backend.taken(ino, inode.size))
     }
 
@@ -219,7 +222,7 @@ impl Recordings {
     /// `[classes]` counts as having that class, unless it has one of its own.
     pub fn holds_recordings(&self, directory: Ino) -> Result<bool, Failure> {
         let configured = self.configured()?;
-        holdfast_recordings::holds_recordings(directory, |ino| match self.backend.getattr(ino) {
+        directories::holds_recordings(directory, |ino| match self.backend.getattr(ino) {
             Ok(inode) if inode.own_class || inode.parent == ino => Ok(Directory::Classified {
                 is_recordings: inode.class == Class::Recordings,
             }),
@@ -289,7 +292,7 @@ impl Recordings {
     }
 
     /// Makes the kernel query the attributes of a directory to which no request of its own has added a file.
-    fn invalidate_directory(&self, directory: Ino) {
+    pub fn invalidate_directory(&self, directory: Ino) {
         self.tell_kernel(|kernel| kernel.invalidate_pages(directory, &(0..0)));
     }
 

@@ -5,17 +5,40 @@ use crate::protocol::reply::Refuse as _;
 use crate::read_pool::{PendingReply, ReadPool};
 use bytes::Bytes;
 use holdfast_proto::recordings::DirectoryMove;
-use holdfast_recordings::catalog::COPIES;
-use holdfast_recordings::moves::{self, MOVES};
 use holdfast_replicator::write::request::{Failure, Request};
+use holdfast_storage::meta::recordings::COPIES;
+use holdfast_storage::meta::recordings::MOVES;
 use holdfast_storage::meta::recordings::{Kept, Reason, VERSIONS, kept_key};
 use holdfast_storage::plan::op::{Op, Refusal, Rename, Step};
 use holdfast_storage::types::Ino;
+use prost::Message as _;
 use std::sync::Arc;
 
 /// A limit that is high enough to read all move records, in order to find the highest number. It is never reached,
 /// because so many records would not fit into memory.
 const ALL: usize = u32::MAX as usize;
+
+/// Returns the records for one rename. `next` is the number for the first of them, and is advanced. It must be higher
+/// than the number of every stored move.
+pub fn records(rename: DirectoryMove, is_exchange: bool, next: &mut u64) -> Vec<(Bytes, Option<Bytes>)> {
+    let DirectoryMove { from, to, versions_end } = rename;
+    let paths = if is_exchange {
+        // An exchange of two directories becomes three moves through a temporary name.
+        let aside = Bytes::from(format!(".holdfast-exchange-{next}"));
+        vec![(to.clone(), aside.clone()), (from.clone(), to), (aside, from)]
+    } else {
+        vec![(from, to)]
+    };
+    let record = |(from, to)| {
+        let key = [MOVES, &next.to_be_bytes()].concat().into();
+        *next += 1;
+        (
+            key,
+            Some(DirectoryMove { from, to, versions_end }.encode_to_vec().into()),
+        )
+    };
+    paths.into_iter().filter(|(from, to)| from != to).map(record).collect()
+}
 
 /// Submits a rename. `reason` is set if a file that it replaces is to be kept.
 pub(super) fn submit(
@@ -106,7 +129,7 @@ impl Recordings {
             to: path(to, to_name)?,
             versions_end: self.versions_end()?,
         };
-        let records = moves::records(rename, *how == Rename::Exchange, next).into_iter();
+        let records = records(rename, *how == Rename::Exchange, next).into_iter();
         let steps = records.map(|(key, value)| Step::Record { key, value });
         Ok(Op::Steps(steps.chain([Step::Op(op)]).collect()))
     }

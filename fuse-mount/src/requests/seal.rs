@@ -6,7 +6,7 @@
 
 use crate::backend::Backend;
 use crate::cache::open_files::OpenFiles;
-use holdfast_recordings::sparse::is_too_sparse;
+use crate::recordings::sparse::is_too_sparse;
 use holdfast_replicator::write::request::{Failure, Request, Wait};
 use holdfast_storage::meta::class::Close;
 use holdfast_storage::meta::record::Inode;

@@ -8,11 +8,12 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use crate::local::Target;
-use crate::{
-    check, classes, configure, doctor, export, health, import, init, node, operate, recover, scrub, status, switchover,
-    validate,
-};
+use holdfast_cluster::commands::{classes, operate, switchover};
+use holdfast_cluster::terminal::target::Target;
+use holdfast_daemon::check::command::Check;
+use holdfast_daemon::repair::command::Scrub;
+use holdfast_monitoring::commands::{health, status};
+use holdfast_setup::commands::{configure, doctor, export, import, init, node, recover, validate};
 
 const HELP: &str = "\
 Examples:
@@ -31,12 +32,12 @@ pub struct Arguments {
 
 #[derive(Subcommand)]
 pub enum Command {
-    Setup(crate::setup::Setup),
-    Migrate(crate::migrate::Migrate),
-    Leave(crate::leave::Leave),
+    Setup(holdfast_setup::commands::setup::Setup),
+    Migrate(holdfast_setup::commands::migrate::Migrate),
+    Leave(holdfast_setup::commands::leave::Leave),
     /// Restart all nodes, one at a time
     #[command(subcommand, after_help = "Example:\n  holdfast cluster restart")]
-    Cluster(crate::cluster::Command),
+    Cluster(holdfast_cluster::commands::cluster::Command),
     /// Continue or abort an unfinished procedure, such as a migration or a restore
     #[command(subcommand, after_help = "Example:\n  holdfast procedure continue")]
     Procedure(crate::procedure::Command),
@@ -61,29 +62,29 @@ Example:
     Status(status::Status),
     /// Print the cluster's health in one line, with Nagios exit codes
     Health(health::Health),
-    Why(crate::why::Why),
-    Wait(crate::wait::Wait),
-    IfActive(crate::if_active::IfActive),
+    Why(holdfast_monitoring::commands::why::Why),
+    Wait(holdfast_cluster::commands::wait::Wait),
+    IfActive(holdfast_setup::commands::if_active::IfActive),
     /// Show the cluster's history: failovers, problems, restarts of units, repairs and commands
-    Events(crate::events::Events),
+    Events(holdfast_monitoring::commands::events::Events),
     /// Test the delivery of alerts
     #[command(subcommand, after_help = "Example:\n  holdfast alerts test")]
-    Alerts(crate::alerts::Alerts),
+    Alerts(holdfast_monitoring::commands::alerts::Alerts),
     /// Compare the three replicas while they are in use, or verify the store of a stopped node
-    Check(check::Check),
+    Check(Check),
     /// Verify this node's data and repair corruption from a peer; a slower scrub runs daily
-    Scrub(scrub::Scrub),
+    Scrub(Scrub),
     /// Show or change what writes and close wait for in each directory
     Classes(classes::Classes),
     /// List, verify, repair, restore, hold or purge call recordings, on the active node
     #[command(subcommand, after_help = "Example:\n  holdfast recordings list")]
-    Recordings(crate::recordings::Recordings),
+    Recordings(holdfast_recordings::commands::Recordings),
     /// Move the active role to another node gracefully. This restarts the PBX and interrupts calls
     ///
     /// The command waits until the PBX is healthy on the node that takes over, and exits with 1 if it fails there.
     #[command(after_help = "Examples:\n  holdfast switchover\n  holdfast switchover n2")]
     Switchover(switchover::Switchover),
-    Drill(crate::drill::Drill),
+    Drill(holdfast_cluster::commands::drill::Drill),
     /// Stop, start or restart the PBX, from any node
     #[command(
         subcommand,
@@ -123,10 +124,10 @@ Example:
         subcommand,
         after_help = "Example:\n  holdfast snapshot run -- tar -cf /backup/pbx.tar ."
     )]
-    Snapshot(crate::snapshot::Snapshot),
+    Snapshot(holdfast_backup::commands::snapshot::Snapshot),
     /// Set up, make, list and restore this cluster's restic backups
     #[command(subcommand, after_help = "Example:\n  holdfast backup list")]
-    Backup(crate::backup::Backup),
+    Backup(holdfast_backup::commands::Backup),
     /// Extract the files of a stopped node's store into a plain directory, without the cluster
     #[command(after_help = "\
 Stop this node's daemon first. On the active node, that causes a switchover and interrupts calls.
@@ -237,7 +238,7 @@ impl Command {
     /// Returns true if the command may run a procedure. It then runs in a worker process that can outlive its terminal
     /// (see `background`).
     pub fn may_run_procedure(&self) -> bool {
-        use crate::backup::Backup;
+        use holdfast_backup::commands::Backup;
         match self {
             Self::Setup(_) | Self::Join(_) | Self::Migrate(_) | Self::Leave(_) | Self::Cluster(_) => true,
             Self::Config(config) => matches!(config, Config::Update(_) | Config::Timers(_)),
@@ -255,11 +256,13 @@ impl Command {
     pub fn failure_code(&self) -> u8 {
         match self {
             Self::Status(_) | Self::Check(_) | Self::Scrub(_) => 2,
-            Self::Recordings(crate::recordings::Recordings::Verify { .. }) => 2,
+            Self::Recordings(holdfast_recordings::commands::Recordings::Verify { .. }) => 2,
             Self::Health(_) => health::UNKNOWN,
-            Self::IfActive(_) => crate::if_active::FAILED,
+            Self::IfActive(_) => holdfast_setup::commands::if_active::FAILED,
             Self::Config(Config::Diff(_)) | Self::Doctor(_) => 2,
-            Self::Snapshot(crate::snapshot::Snapshot::Run(_)) => crate::snapshot::RUN_FAILED,
+            Self::Snapshot(holdfast_backup::commands::snapshot::Snapshot::Run(_)) => {
+                holdfast_backup::commands::snapshot::RUN_FAILED
+            }
             _ => 1,
         }
     }

@@ -16,8 +16,8 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, 
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::background::{MESSAGE_BYTES_MAX, Message, VARIABLE};
-use crate::{local, progress};
+use holdfast_cluster::terminal::background::{MESSAGE_BYTES_MAX, Message, VARIABLE};
+use holdfast_cluster::terminal::{progress, target};
 
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
@@ -123,7 +123,7 @@ impl Worker {
 
 /// Runs this command in a worker, and follows that until it ends.
 pub fn follow() -> Result<ExitCode> {
-    local::run(async {
+    target::run(async {
         let mut worker = Worker::start().context("starting the process that runs the command")?;
         let mut interrupts = signal(SignalKind::interrupt()).context("listening for Ctrl-C")?;
         loop {

@@ -1,12 +1,12 @@
 //! Fuzz targets for `tests/fuzz/`. They check that any input from another node, a file or the operator is either shown
 //! or refused, without a panic. This module is compiled only for fuzzing and tests.
 
-use crate::node::token;
-use crate::status;
 #[cfg(fuzzing)]
 pub use holdfast_daemon::fuzzing::answers;
-use holdfast_monitoring::clock::Clock;
+use holdfast_monitoring::commands::status;
 use holdfast_proto::control::{ClusterStatus, JoinToken, NodeStatus, PeerView, Role};
+use holdfast_setup::commands::node::token;
+use holdfast_system::clock::Clock;
 use prost::Message as _;
 
 /// A fuzz target, which is called with one input.
@@ -36,14 +36,14 @@ pub fn notes(data: &[u8]) {
     #[cfg(fuzzing)]
     holdfast_daemon::fuzzing::scrub_record(data);
     if let Ok(heard) = serde_json::from_slice(data) {
-        assert!(!holdfast_admin::recover::describe_last_heard("n1", Some(heard)).is_empty());
+        assert!(!holdfast_setup::recover::describe_last_heard("n1", Some(heard)).is_empty());
     }
 }
 
 /// Parses the input as a pasted join token, in both formats.
 pub fn token(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
-    if let Some(Ok(short)) = holdfast_admin::enrolment::Token::find(text) {
+    if let Some(Ok(short)) = holdfast_setup::enrolment::Token::find(text) {
         assert!(text.contains(&short.encode()));
     }
     if let Ok(read) = token::decode(text) {

@@ -7,7 +7,8 @@ use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
 use holdfast::command::{Arguments, groups};
-use holdfast::{become_worker, follow};
+use holdfast::follow;
+use holdfast_cluster::terminal::background::become_worker;
 use holdfast_system::escape::{printable, printable_arguments};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -25,7 +26,7 @@ fn main() -> ExitCode {
             // clap exits with 2 on a usage error. From `holdfast health`, a monitor would read that as CRITICAL.
             if error.use_stderr() && std::env::args_os().nth(1).is_some_and(|command| command == "health") {
                 let _ = error.print();
-                std::process::exit(holdfast::health::UNKNOWN.into());
+                std::process::exit(holdfast_monitoring::commands::health::UNKNOWN.into());
             }
             error.exit()
         });
@@ -38,10 +39,10 @@ fn main() -> ExitCode {
         false => command.run(),
     };
     ended.unwrap_or_else(|error| {
-        holdfast::output::progress("");
+        holdfast_cluster::terminal::output::progress("");
         // An error can quote a peer or an argument, and neither may control the terminal.
         for line in format!("holdfast: {error:#}").lines() {
-            holdfast::output::complain(&printable(line));
+            holdfast_cluster::terminal::output::complain(&printable(line));
         }
         ExitCode::from(failure)
     })

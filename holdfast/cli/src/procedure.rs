@@ -1,28 +1,35 @@
-//! `holdfast procedure`, and the terminal input and output of every procedure.
+//! `holdfast procedure`, and the list of all procedures.
 //!
 //! A *procedure* is a command of several recorded steps, such as `migrate`, which can be continued or undone after an
-//! interruption (ADR 46). `holdfast_admin` runs the steps, and reaches the operator through `Screen`.
+//! interruption (ADR 46).
 
-use std::path::{Path, PathBuf};
+#[cfg(test)]
+mod tests;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use holdfast_admin::Observer;
-use holdfast_admin::client::Daemon;
-use holdfast_admin::idle::Interrupts;
-use holdfast_admin::procedures::{self, Console, Context};
-use holdfast_config::defaults;
-use holdfast_health::status::view::Cluster;
-use holdfast_proto::failover::DrillResult;
-use holdfast_system::escape::printable;
-use parking_lot::Mutex;
+use holdfast_backup::procedures::{backups, restore};
+use holdfast_cluster::commands::screen::{Flags, Screen, config_file, on_interrupt};
+use holdfast_cluster::procedure::files::Files;
+use holdfast_cluster::procedure::job::Job;
+use holdfast_cluster::procedure::{Context, drill, restart, unfinished, upgrade};
+use holdfast_cluster::terminal::target::Target;
+use holdfast_setup::procedures::{join, leave, migrate, setup};
 
-use crate::local::{self, Target, block_on};
-use crate::output::{Terminal, complain, say};
-use crate::{background, drill_report, interruption, question};
+type Run = fn(&Command, &Context<'_>, &Files) -> Result<()>;
 
-/// The exit code of a program that Ctrl-C has ended.
-const INTERRUPTED: i32 = 130;
+/// Every kind of procedure, by the name of its record.
+const KINDS: [(&str, Run); 9] = [
+    (backups::NAME, Command::run_on::<backups::Job>),
+    (drill::NAME, Command::run_on::<drill::Tour>),
+    (join::NAME, Command::run_on::<join::Job>),
+    (leave::NAME, Command::run_on::<leave::Job>),
+    (migrate::NAME, Command::run_on::<migrate::Job>),
+    (restart::NAME, Command::run_on::<restart::Job>),
+    (restore::NAME, Command::run_on::<restore::Job>),
+    (setup::NAME, Command::run_on::<setup::Job>),
+    (upgrade::NAME, Command::run_on::<upgrade::Job>),
+];
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -54,7 +61,7 @@ pub enum Command {
 #[derive(Args)]
 pub struct Which {
     /// The procedure, if a restore is unfinished beside another [default: the restore]
-    #[arg(value_parser = ["backup", "drill", "join", "leave", "migrate", "restart", "restore", "setup", "upgrade"])]
+    #[arg(value_parser = KINDS.map(|(name, _)| name))]
     name: Option<String>,
     #[command(flatten)]
     target: Target,
@@ -71,167 +78,29 @@ impl Command {
         let screen = Screen::default();
         let name = which.name.as_deref();
         let socket = which.target.resolve()?;
-        let context = screen.bare_context(config_file(&which.target, &socket), socket, Flags::default())?;
+        let mut context = screen.bare_context(config_file(&which.target, &socket), socket, Flags::default())?;
         on_interrupt(|| ());
+        context.is_unattended = self.is_unattended();
+        // A restore that another node has begun has no record here, only its marker in the file system.
+        if matches!(self, Self::Continue { .. })
+            && name.is_none_or(|name| name == restore::NAME)
+            && restore::complete_inherited(&context)?
+        {
+            return Ok(());
+        }
+        let Some(files) = unfinished::choose(&context, name)? else {
+            return Ok(());
+        };
+        // The record of any other name cannot be read as a restart's, but can be forgotten like one.
+        let kind = KINDS.iter().find(|(name, _)| *name == files.name);
+        let run = kind.map_or(Self::run_on::<restart::Job> as Run, |(_, run)| *run);
+        run(&self, &context, &files)
+    }
+
+    fn run_on<J: Job>(&self, context: &Context<'_>, files: &Files) -> Result<()> {
         match self {
-            Self::Continue { unattended, .. } => procedures::resume(
-                &Context {
-                    is_unattended: unattended,
-                    ..context
-                },
-                name,
-            ),
-            Self::Abort { force, .. } => procedures::abort(&context, name, force),
+            Self::Continue { .. } => unfinished::resume::<J>(context, files),
+            Self::Abort { force, .. } => unfinished::abort::<J>(context, files, *force),
         }
-    }
-}
-
-/// The options `--dry-run` and `--yes` of a command that runs a procedure.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Flags {
-    pub dry_run: bool,
-    pub yes: bool,
-}
-
-/// The `Console` of a procedure: it prints to the terminal and asks the operator there.
-#[derive(Default)]
-pub(crate) struct Screen {
-    /// True if the procedure's text is suppressed, for example because the command prints JSON instead.
-    pub is_quiet: bool,
-    /// The results of the drills that have been shown so far.
-    pub drills: Mutex<Vec<DrillResult>>,
-}
-
-impl Screen {
-    /// Returns the context for a command that begins the procedure `name`. It also installs a handler for Ctrl-C, which
-    /// asks the daemon to undo that procedure and ends this process.
-    pub(crate) fn context(&self, name: &'static str, target: &Target, flags: Flags) -> Result<Context<'_>> {
-        let socket = target.resolve()?;
-        self.context_at(name, config_file(target, &socket), socket, flags)
-    }
-
-    /// Works like `context`, for a caller that already knows the configuration file and the socket.
-    pub(crate) fn context_at(
-        &self,
-        name: &'static str,
-        file: PathBuf,
-        socket: PathBuf,
-        flags: Flags,
-    ) -> Result<Context<'_>> {
-        let context = self.bare_context(file, socket, flags)?;
-        let file = context.config_file.clone();
-        on_interrupt(move || {
-            if !flags.dry_run && procedures::cancel(&file, name) {
-                Terminal.clear_progress();
-                complain("\nThe daemon undoes what was begun, or completes it if it must. See `holdfast status`.");
-            }
-        });
-        Ok(context)
-    }
-
-    /// Returns a context without installing a handler for Ctrl-C.
-    pub(crate) fn bare_context(&self, file: PathBuf, socket: PathBuf, flags: Flags) -> Result<Context<'_>> {
-        Ok(Context {
-            socket: std::path::absolute(socket)?,
-            config_file: std::path::absolute(file)?,
-            console: self,
-            is_dry_run: flags.dry_run,
-            is_confirmed: flags.yes,
-            is_unattended: false,
-        })
-    }
-}
-
-/// Makes Ctrl-C call `before` and end the process.
-fn on_interrupt(before: impl FnOnce() + Send + 'static) {
-    std::thread::spawn(move || {
-        if local::run(async { anyhow::Ok(tokio::signal::ctrl_c().await?) }).is_ok() {
-            before();
-            exit(INTERRUPTED);
-        }
-    });
-}
-
-/// Kills the programs that a step has started, and ends the process. Those programs have sessions of their own, so they
-/// would otherwise keep running while the step is undone.
-fn exit(code: i32) -> ! {
-    holdfast_system::program::kill_all();
-    std::process::exit(code)
-}
-
-/// Fails if the operator is logged in by SSH through the address `vip`, because the session would end when the
-/// procedure moves that address.
-pub(crate) fn ensure_session_survives(vip: std::net::IpAddr) -> Result<()> {
-    let session = std::env::var("SSH_CONNECTION").unwrap_or_default();
-    anyhow::ensure!(
-        session.split(' ').nth(2) != Some(&vip.to_string()),
-        "this SSH session uses {vip} and would end during the cut-over. Connect to the node's own address"
-    );
-    Ok(())
-}
-
-/// Returns the configuration file that the running daemon uses. If the daemon does not answer, or is of an older
-/// release that does not name its file, this returns `--config` or the default path.
-pub(crate) fn config_file(target: &Target, socket: &Path) -> PathBuf {
-    let status = block_on(async { Daemon::connect(socket.to_owned()).await?.cluster().await }).unwrap_or_default();
-    let named = Cluster::of(&status).asked().map(|node| node.status.config_file.clone());
-    let named = named.filter(|file| !file.is_empty()).map(PathBuf::from);
-    named.or(target.config.clone()).unwrap_or(defaults::CONFIG_FILE.into())
-}
-
-impl Observer for Screen {
-    fn note(&self, line: &str) {
-        Terminal.note(line);
-    }
-
-    fn progress(&self, done: u64, total: u64, text: String) {
-        Terminal.progress(done, total, text);
-    }
-
-    fn clear_progress(&self) {
-        Terminal.clear_progress();
-    }
-
-    fn shows_progress(&self) -> bool {
-        Terminal.shows_progress()
-    }
-}
-
-impl Console for Screen {
-    fn say(&self, text: &str) {
-        self.clear_progress();
-        for line in text.split('\n').filter(|_| !self.is_quiet) {
-            let _ = say(&printable(line));
-        }
-    }
-
-    fn confirm(&self, question: &str) -> Result<bool> {
-        self.clear_progress();
-        question::confirm(question)
-    }
-
-    fn detach(&self) {
-        crate::progress::clear();
-        if let Err(error) = background::detach() {
-            complain(&format!(
-                "WARNING: keep this terminal open, because the command cannot leave it: {error}."
-            ));
-        }
-    }
-
-    fn exit(&self, why: &str) {
-        self.clear_progress();
-        complain(&format!("\nholdfast: {why}"));
-        exit(1);
-    }
-
-    fn warn_of_interruption(&self, socket: &Path) -> bool {
-        // The only possible error is that no runtime can be created. It is ignored, because the next step fails too.
-        local::run(async { anyhow::Ok(interruption::warn(socket, Interrupts::Active).await) }).unwrap_or(false)
-    }
-
-    fn show_drill(&self, result: &DrillResult) {
-        self.say(drill_report::to_text(result).trim_end());
-        self.drills.lock().push(result.clone());
     }
 }

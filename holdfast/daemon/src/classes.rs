@@ -2,10 +2,10 @@
 
 pub(crate) mod call_records;
 
-use crate::live::class_rules;
-use crate::local::LocalNode;
 use bytes::Bytes;
-use holdfast_host::paths::path;
+use holdfast_cluster::node::live::class_rules;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::server::paths::path;
 use holdfast_proto::control::{Classes, ConfiguredClass, GivenClass};
 use holdfast_storage::RealStore;
 use holdfast_storage::meta::class::Class;

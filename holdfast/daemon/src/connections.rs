@@ -17,8 +17,8 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::local::LocalNode;
-use crate::peers::{PeerError, Peers, calling_peer_id};
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::{PeerError, Peers, calling_peer_id};
 
 const RETRY: Duration = Duration::from_millis(500);
 /// The retry interval for a peer of an older release, which lacks the service until it is upgraded.

@@ -1,12 +1,12 @@
 //! The `Control` service, which answers status queries and runs the operator's checks, scrubs and switchovers.
 
-use crate::local::LocalNode;
-use crate::orders::Register;
-use crate::peers::{Peers, admit, calling_peer_id, forward};
 use crate::repair::Repairer;
 use crate::status::Sources;
-use crate::sync::blocking;
 use crate::{check, classes, status};
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::{Peers, admit, calling_peer_id, forward};
+use holdfast_cluster::node::sync::blocking;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::control_server::Control;
 use holdfast_proto::control::{
@@ -100,8 +100,10 @@ impl Control for ControlService {
         calling_peer_id(&self.local, &request, None)?;
         let file = self.local.config.file.clone();
         let read = move || {
-            let mut configuration = holdfast_host::files::configuration(&file)?;
-            configuration.files.extend(holdfast_host::backup_key::files(&file));
+            let mut configuration = holdfast_cluster::server::files::configuration(&file)?;
+            configuration
+                .files
+                .extend(holdfast_cluster::server::backup_key::files(&file));
             anyhow::Ok(configuration)
         };
         let configuration = blocking(read).await?;

@@ -3,9 +3,9 @@
 //!
 //! The daemon survives the isolation, so the drill needs no service manager and ends even if its caller is gone.
 
-use crate::local::LocalNode;
-use crate::orders::Register;
-use crate::peers::{PeerError, Peers, admit, forward};
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::{PeerError, Peers, admit, forward};
 use holdfast_config::defaults::START_EXTENSION_MAX;
 use holdfast_health::catalog::Finding;
 use holdfast_health::status::{Key, words};

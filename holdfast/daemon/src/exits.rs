@@ -8,8 +8,8 @@ use holdfast_replicator::raft::core::Leadership;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-use crate::local::LocalNode;
-use crate::peers::calling_peer_id;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::calling_peer_id;
 
 pub(crate) struct ExitService(pub(crate) Arc<LocalNode>);
 

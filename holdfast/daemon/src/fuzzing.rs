@@ -2,10 +2,13 @@
 //! membership changes, and the scrub's state file.
 
 use crate::check::fuzzing::compare;
-use crate::live::fuzzing::members;
 use crate::repair::fuzzing::{record, requests};
 use crate::resync::fuzzing::blocks;
+use holdfast_cluster::node::live::{member, node};
+use holdfast_config::Node;
 use holdfast_proto::{control, copy, repair};
+use holdfast_replicator::NodeId;
+use holdfast_replicator::membership::{self, Adoption};
 use prost::Message as _;
 
 /// Fuzzes a message from a peer, which must be either refused or handled. The first byte selects the kind of message.
@@ -16,6 +19,23 @@ pub fn answers(data: &[u8]) {
         1 => blocks(data),
         3 => members(data),
         _ => requests(data),
+    }
+}
+
+/// Checks that a peer's membership is either refused, or adopted with the same node names in the same order.
+fn members(data: &[u8]) {
+    let Ok(theirs) = control::Members::decode(data) else {
+        return;
+    };
+    let nodes = ["n1", "n2", "n3"].map(|name| Node::new(name, [10, 0, 0, 1].into()));
+    let ours = control::Members {
+        revision: 0,
+        nodes: nodes.iter().map(member).collect(),
+    };
+    if let Ok(taken) = membership::adopted(&ours, NodeId(1), &theirs, Adoption::Serving) {
+        assert_eq!(taken.revision, theirs.revision);
+        assert!(taken.nodes.iter().map(|node| &node.name).eq(["n1", "n2", "n3"]));
+        taken.nodes.iter().map(node).for_each(drop);
     }
 }
 

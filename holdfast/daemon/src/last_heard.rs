@@ -1,8 +1,8 @@
 //! Records the last known leader on disk as soon as the cluster has no leader.
 
-use crate::local::LocalNode;
-use holdfast_host::last_heard::LastHeard;
-use holdfast_monitoring::cadence::next_turn;
+use holdfast_cluster::node::cadence::next_turn;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_setup::server::last_heard::LastHeard;
 use holdfast_system::clock::unix_ms;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,9 +5,7 @@
 
 mod access;
 mod agent;
-mod background;
-pub mod backup;
-mod check;
+pub mod check;
 mod classes;
 mod configure;
 mod connections;
@@ -15,48 +13,38 @@ mod control;
 mod describe;
 mod diagnostics;
 mod drill;
-pub mod events;
 mod exits;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 pub mod host;
-mod integrity;
-mod invitation;
 pub mod last_heard;
 mod listen;
-mod live;
-mod local;
 mod local_files;
 mod membership;
 mod mounts;
 mod notify;
 mod operator;
 mod options;
-pub mod orders;
-mod peers;
 mod procedures;
 mod readiness;
-mod recordings;
 mod recovery;
 mod remote;
-mod repair;
+pub mod repair;
 mod replacement;
 mod resync;
 mod shutdown;
-pub mod snapshot;
 mod software;
 mod space;
 mod status;
 mod stop;
 mod switchover;
-mod sync;
-mod timeline;
 mod waiting;
 mod wiring;
 
-pub use invitation::{Invitation, token_name};
-
 use anyhow::Context as _;
+use holdfast_backup::snapshot;
+use holdfast_cluster::node::live::Live;
+use holdfast_cluster::node::sync;
 use holdfast_config::Config;
 use holdfast_monitoring::Monitor;
 use holdfast_replicator::Replica;
@@ -70,14 +58,13 @@ use holdfast_storage::RealStore;
 use holdfast_storage::error::chain;
 use holdfast_storage::meta::Meta as _;
 use holdfast_system::clock::boottime_ms;
-use live::Live;
 use options::options;
 use resync::{Outcome, Start};
 use std::sync::Arc;
 use stop::Stop;
 
-use crate::local::LocalNode;
-use crate::peers::Peers;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::Peers;
 
 /// The log filter that applies unless `RUST_LOG` is set. The FUSE library is silenced because it logs an error whenever
 /// a killed program no longer waits for its reply. Its relevant failures are also returned as errors. The S3
@@ -282,7 +269,7 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
         }
     }
     hand_over_role(local, parts.agent.units_stop_timeout()).await;
-    if matches!(ended, Ended::Stopped) && backup::is_shutting_down().await {
+    if matches!(ended, Ended::Stopped) && holdfast_backup::service::is_shutting_down().await {
         shutdown::keep_quorum(&parts.peers).await;
     }
     drop(tasks);

@@ -2,15 +2,16 @@
 
 mod local_socket;
 
-use crate::live::Live;
-use crate::peers::{self, Client};
+use crate::access;
 use crate::remote::Paced;
-use crate::sync::blocking;
-use crate::{access, events};
 use anyhow::Context as _;
+use holdfast_cluster::node::live::Live;
+use holdfast_cluster::node::peers::{self, Client};
+use holdfast_cluster::node::sync::blocking;
 use holdfast_config::{Config, defaults};
 use holdfast_monitoring::Monitor;
 use holdfast_monitoring::panics::restarting;
+use holdfast_monitoring::service;
 use holdfast_proto::events::events_server::EventsServer;
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
@@ -64,7 +65,7 @@ fn start_common_tasks(live: &Arc<Live>, monitor: &Arc<Monitor>, client: &Arc<Cli
     {
         let (monitor, client, name) = (monitor.clone(), client.clone(), peer.name.clone());
         tokio::spawn(restarting(move || {
-            events::pull(monitor.clone(), client.clone(), name.clone())
+            service::pull(monitor.clone(), client.clone(), name.clone())
         }));
     }
     let (mut changes, live, monitor) = (live.changes(), live.clone(), monitor.clone());
@@ -87,10 +88,10 @@ pub(crate) async fn start(
     port_routes: Routes,
 ) -> anyhow::Result<Servers> {
     start_common_tasks(live, monitor, client);
-    let history = EventsServer::new(events::EventsService(live.clone(), monitor.clone()));
+    let history = EventsServer::new(service::EventsService(live.clone(), monitor.clone()));
     let socket_routes = socket_routes.add_service(holdfast_monitoring::alerts::server(monitor));
-    let socket_routes = holdfast_monitoring::commands::recorded(socket_routes.add_service(history.clone()), monitor);
-    let port_routes = holdfast_monitoring::commands::recorded(port_routes.add_service(history), monitor);
+    let socket_routes = holdfast_monitoring::command_log::recorded(socket_routes.add_service(history.clone()), monitor);
+    let port_routes = holdfast_monitoring::command_log::recorded(port_routes.add_service(history), monitor);
     let now = live.current();
     let socket = now.config.socket.clone();
     let local =

@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_cluster::node::cadence::next_turn;
+use holdfast_cluster::server::local_changes::{
+    LocalDirectory, ReplicatedDigests, full_path, is_watched, read_replicated,
+};
+use holdfast_cluster::server::local_directories::binds;
 use holdfast_health::catalog::Kind;
 use holdfast_health::status::words;
-use holdfast_host::local_changes::{LocalDirectory, ReplicatedDigests, full_path, is_watched, read_replicated};
-use holdfast_host::local_directories::binds;
-use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::control::Notice;
 use holdfast_proto::local_files::local_files_server::LocalFiles;
 use holdfast_proto::local_files::{Changes, ListRequest, ReadRequest};
@@ -20,9 +22,9 @@ use holdfast_system::escape;
 use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
-use crate::local::LocalNode;
-use crate::peers::admit;
-use crate::sync::blocking;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::admit;
+use holdfast_cluster::node::sync::blocking;
 
 const EVERY: Duration = Duration::from_secs(1);
 /// The minimum pause between two scans of a directory. It is longer on the active node, where the bind covers the local

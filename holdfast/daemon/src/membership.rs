@@ -1,10 +1,10 @@
 //! The `Places` service, which changes the membership: it asks `holdfast_replicator::membership` whether the change is
 //! allowed, writes it to this node's configuration file, and waits until the peers have adopted it.
 
-use crate::local::LocalNode;
-use crate::orders::Register;
-use crate::peers::{Peers, within};
-use crate::sync::blocking;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::{Peers, within};
+use holdfast_cluster::node::sync::blocking;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::places_server::Places;

@@ -9,11 +9,11 @@
 //! mount is aborted and the PBX is dead.
 
 use crate::agent::AgentLink;
-use crate::local::LocalNode;
-use crate::recordings::Sessions;
 use anyhow::bail;
+use holdfast_cluster::node::local::LocalNode;
 use holdfast_fuse_mount::{MountError, Mounted, Options, Reach};
 use holdfast_monitoring::Monitor;
+use holdfast_recordings::service::Sessions;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::write::epoch::RoleEpoch;
@@ -321,7 +321,7 @@ fn mount(local: &Arc<LocalNode>, kind: MountKind) -> Result<Mounted, MountError>
             let options = Options {
                 deadline: request_deadline(&local.config),
                 changing_classes: Some(local.live.classes.clone()),
-                recordings: super::recordings::rules(&local.live.current().config.recordings),
+                recordings: holdfast_recordings::service::rules(&local.live.current().config.recordings),
                 ..Options::default()
             };
             Mounted::active(path, Arc::new(local.handle.of(epoch)), options)

@@ -13,9 +13,9 @@ use holdfast_replicator::register::{self, Environment as _, WriteError};
 use holdfast_system::clock::unix_ms;
 use tonic::{Request, Response, Status};
 
-use crate::local::LocalNode;
-use crate::orders::Register;
-use crate::peers::{Peers, calling_peer_id};
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::{Peers, calling_peer_id};
 
 #[derive(Clone)]
 pub(crate) struct OperatorService {
@@ -44,7 +44,7 @@ impl Operator for OperatorService {
             self.refuse_older_release()?;
         }
         if set.get(&Key::Stop.to_string()) == Some(&false) {
-            crate::backup::refuse_during_restore(&self.local)?;
+            holdfast_cluster::node::restore::refuse_during_restore(&self.local)?;
         }
         if !of_procedure {
             self.refuse_to_end_held_order(&set).await?;

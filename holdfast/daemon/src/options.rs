@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use holdfast_config::Config;
 use holdfast_replicator::Options;
 
-use crate::space;
+use holdfast_cluster::node::local::floors;
 
 /// Returns how long the units may take to stop, one after the other.
 pub(crate) fn units_stop(config: &Config) -> std::time::Duration {
@@ -19,7 +19,7 @@ pub(crate) fn options(config: &Config, protocol: u32) -> Options {
         store: config.store.path.clone(),
         beside: directory_of(config),
         log_bytes: config.store.log_bytes,
-        floors: space::floors(config),
+        floors: floors(config),
         cluster_id: config.cluster.id.clone(),
         node: config.cluster.nodes[config.this].name.clone(),
         nodes: (1..)

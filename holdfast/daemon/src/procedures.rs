@@ -11,20 +11,20 @@ use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_cluster::node::cadence::next_turn;
+use holdfast_cluster::procedure::files::{Files, OLD_MIGRATION_MARKER, Request};
+use holdfast_cluster::procedure::restore_marker::RESTORE;
 use holdfast_health::status::procedures::{self, Progress};
 use holdfast_health::status::{End, Key, Pair};
-use holdfast_host::procedures::{Files, OLD_MIGRATION_MARKER, Request};
-use holdfast_host::restore_marker::RESTORE;
 use holdfast_monitoring::Monitor;
-use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::control::{Order, Orders};
 use holdfast_replicator::register;
 use holdfast_system::clock::{boottime_ms, unix_ms};
 use holdfast_system::escape;
 
-use crate::local::LocalNode;
-use crate::orders::Register;
-use crate::sync::blocking;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::sync::blocking;
 
 const POLL_EVERY: Duration = Duration::from_millis(250);
 /// The delay between two attempts starts at the first value and doubles up to the second.
@@ -183,7 +183,7 @@ impl Supervisor {
     /// operator has not given up.
     fn inherits_restore(&self) -> bool {
         let is_active = self.local.is_active() && self.register.is_confirmed_in(self.local.view().role.term());
-        let origin = is_active.then(|| crate::backup::unfinished_restore(&self.local));
+        let origin = is_active.then(|| holdfast_cluster::node::restore::unfinished_restore(&self.local));
         let own = &self.local.node().name;
         (origin.flatten()).is_some_and(|origin| !origin.is_forgotten(&self.register.current(), own, &self.config_file))
     }

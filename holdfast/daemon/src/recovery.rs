@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_monitoring::cadence::next_turn;
+use holdfast_cluster::node::cadence::next_turn;
 use holdfast_proto::control::NodeStatus;
 use holdfast_proto::recovery::founding_server::Founding;
 use holdfast_proto::recovery::moves_client::MovesClient;
@@ -20,12 +20,12 @@ use holdfast_storage::error::chain;
 use holdfast_system::clock::boottime_ms;
 use tonic::{Request, Response, Status};
 
-use crate::local::LocalNode;
 use crate::membership;
 use crate::options::directory_of;
-use crate::orders::Register;
-use crate::peers::Peers;
-use crate::sync::blocking;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::Peers;
+use holdfast_cluster::node::sync::blocking;
 
 const RECORD_EVERY: Duration = Duration::from_secs(1);
 const ANNOUNCE_WITHIN: Duration = Duration::from_millis(900);

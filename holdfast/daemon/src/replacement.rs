@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_monitoring::cadence::next_turn;
+use holdfast_cluster::node::cadence::next_turn;
 use holdfast_proto::joining::joining_server::Joining;
 use holdfast_proto::joining::{Credentials, RedeemRequest};
 use holdfast_replicator::register::{Environment as _, keys};
@@ -14,11 +14,11 @@ use holdfast_system::clock::unix_ms;
 use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
-use crate::invitation::{self, Claim, Invitation, Refusal};
-use crate::local::LocalNode;
 use crate::options::directory_of;
-use crate::orders::Register;
-use crate::sync::blocking;
+use holdfast_cluster::node::invitation::{self, Claim, Invitation, Refusal};
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::sync::blocking;
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
 

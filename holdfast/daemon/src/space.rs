@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_config::Config;
-use holdfast_monitoring::cadence::next_turn;
+use holdfast_cluster::node::cadence::next_turn;
 use holdfast_proto::control::Notice;
-use holdfast_replicator::write::space::{Floors, Shortage};
+use holdfast_replicator::write::space::Shortage;
 use holdfast_system::clock::boottime_ms;
 use parking_lot::Mutex;
 
-use crate::local::LocalNode;
+use holdfast_cluster::node::local::{LocalNode, floors};
 
 #[derive(Default)]
 pub(crate) struct Warnings(Mutex<Vec<Notice>>);
@@ -18,14 +17,6 @@ pub(crate) struct Warnings(Mutex<Vec<Notice>>);
 impl Warnings {
     pub(crate) fn notices(&self) -> Vec<Notice> {
         self.0.lock().clone()
-    }
-}
-
-pub(crate) fn floors(config: &Config) -> Floors {
-    Floors {
-        snapshots_bytes: config.floors.snapshots_bytes,
-        logs_bytes: config.floors.logs_bytes,
-        recordings_bytes: config.floors.recordings_bytes,
     }
 }
 

@@ -12,9 +12,9 @@ use holdfast_system::clock::boottime_ms;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::local::LocalNode;
-use crate::orders::Register;
-use crate::peers::Peers;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::Peers;
 
 /// How long a new active node may take until it serves.
 const SERVING_MS_MAX: u64 = 30_000;

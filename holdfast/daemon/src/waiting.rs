@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::orders::Register;
+use holdfast_cluster::node::orders::Register;
 
 pub(crate) struct WaitingService(Arc<Register>);
 

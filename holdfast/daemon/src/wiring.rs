@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use holdfast_cluster::node::restore;
 use holdfast_health::status::Key;
 use holdfast_monitoring::Monitor;
 use holdfast_monitoring::panics::{essential, restarting};
@@ -48,27 +49,26 @@ use crate::diagnostics::DiagnosticsService;
 use crate::drill::DrillService;
 use crate::exits::ExitService;
 use crate::host::HostService;
-use crate::integrity::Integrity;
-use crate::live::Live;
-use crate::local::LocalNode;
 use crate::local_files::LocalFilesService;
 use crate::membership::MembershipService;
 use crate::mounts::Mounts;
 use crate::operator::OperatorService;
-use crate::orders::Register;
-use crate::peers::Peers;
-use crate::recordings::{RecordingsService, RetentionInputs, RetentionService, Sessions};
 use crate::recovery::{self, FoundingService, MovesService};
 use crate::repair::{RepairService, Repairer};
 use crate::replacement::Replacements;
 use crate::resync::{Offers, ResyncService};
 use crate::status::Sources;
 use crate::waiting::WaitingService;
-use crate::{
-    backup, classes, integrity, last_heard, membership, mounts, orders, procedures, readiness, repair, snapshot,
-    software, space, status,
-};
+use crate::{classes, last_heard, membership, mounts, procedures, readiness, repair, software, space, status};
+use holdfast_backup::snapshot;
+use holdfast_cluster::node::integrity::Integrity;
+use holdfast_cluster::node::live::Live;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::Peers;
+use holdfast_cluster::node::{integrity, orders};
 use holdfast_proto::control::waiting_orders_server::WaitingOrdersServer;
+use holdfast_recordings::service::{RecordingsService, RetentionInputs, RetentionService, Sessions};
 
 /// Creates the parts that tasks and services share. They are returned as `Sources`, because the node's status is built
 /// from them. Status does not read the repairer, so that is returned separately.
@@ -87,11 +87,14 @@ pub(crate) fn create(
         integrity.clone(),
         monitor.clone(),
     ));
-    let confirmed = Arc::new(crate::recordings::Confirmed::new(local.live.clone(), register.clone()));
+    let confirmed = Arc::new(holdfast_recordings::service::Confirmed::new(
+        local.live.clone(),
+        register.clone(),
+    ));
     // The work on recordings reads its settings through `Confirmed`, so that an edit of the file deletes no further
     // recordings before the operator has confirmed it.
     let rules = confirmed.clone();
-    let backup = Arc::<backup::Facts>::default();
+    let backup = Arc::<restore::Facts>::default();
     let recordings = Arc::new(Sessions::new(
         local.handle.clone(),
         local.node().name.clone(),
@@ -212,7 +215,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
         }))
         .add_service(WaitingOrdersServer::new(WaitingService::new(register.clone())))
         .add_service(FoundingServer::new(FoundingService(local.clone())))
-        .add_service(backup::server(&parts.register))
+        .add_service(holdfast_backup::service::server(&parts.register))
         .add_service(RecordingsServer::new(RecordingsService(parts.recordings.clone())))
         .add_service(AgentServer::new(AgentService(parts.agent.clone())));
     // These services are only for other nodes.
@@ -304,7 +307,7 @@ impl Tasks {
         tasks.spawn_restarting(parts, status::log_notices);
         tasks.spawn_restarting(parts, |parts| space::follow(parts.local.clone(), parts.space.clone()));
         tasks.spawn_restarting(parts, |parts| {
-            backup::watch(parts.local.clone(), parts.register.clone(), parts.backup.clone())
+            holdfast_backup::service::watch(parts.local.clone(), parts.register.clone(), parts.backup.clone())
         });
         tasks.spawn_restarting(parts, |parts| {
             follow_drills(parts.local.clone(), parts.register.clone(), parts.monitor.clone())

@@ -4,12 +4,12 @@
 //! no reference to the store and opens no connection to a peer. The daemon pushes what it knows into the [`Monitor`].
 
 pub mod alerts;
-pub mod cadence;
-pub mod clock;
+pub mod command_log;
 pub mod commands;
 mod duty;
 pub mod events;
 mod exchange;
+pub mod history;
 mod memory_pressure;
 mod monitor;
 pub mod onsets;
@@ -17,6 +17,7 @@ pub mod panics;
 mod recorder;
 pub mod role_events;
 mod roles;
+pub mod service;
 pub mod space;
 mod targets;
 mod traffic;

@@ -18,12 +18,12 @@ use holdfast_system::escape::printable;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
-use crate::cadence::next_turn;
 use crate::events::journal::{Entry, Journal};
 use crate::events::{Draft, Event, file, kind};
 use crate::roles::Roles;
 use crate::targets::{self, Target};
 use crate::traffic;
+use holdfast_cluster::node::cadence::next_turn;
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 /// A status that is older than this is neither served nor acted on.

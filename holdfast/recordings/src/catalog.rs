@@ -13,19 +13,17 @@
 //! - `indexed_path` is the path in the copy's entry in the archive's index. Clearing it makes the next audit rewrite
 //!   that entry.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use bytes::Bytes;
 use holdfast_config::defaults::SET_ASIDE;
+use holdfast_fuse_mount::recordings::interrupted::{is_part_of, part_path, split_time};
 use holdfast_proto::recordings::{ArchivedCopy, DirectoryMove, FileRecord, KnownArchive};
+use holdfast_storage::meta::recordings::{COPIES, FILES};
 use prost::Message;
 
 use crate::{Change, Error, File, Hash, Result, Volume, is_within, moves};
 
-/// The prefix of the keys of archived copies.
-pub const COPIES: &[u8] = b"mrec/copy/";
-/// The prefix of the keys of `FileRecord`s. The inode number follows.
-const FILES: &[u8] = b"mrec/file/";
 /// The number of changes after which `move_copies` commits.
 const CHANGES_MAX: usize = 64;
 
@@ -321,4 +319,22 @@ pub(crate) fn update(volume: &impl Volume, listed: &mut Listed, change: impl FnO
         return Err(Error::Changed);
     }
     volume.commit(None, vec![put(listed.key.clone(), &listed.copy)])
+}
+
+/// Returns the paths together with those of their parts, on the mount and in the archive.
+pub(crate) fn with_parts(volume: &impl Volume, paths: &[Bytes]) -> Result<Vec<Bytes>> {
+    follow_directories(volume)?;
+    let mut all = BTreeSet::from_iter(paths.iter().cloned());
+    for path in paths.iter().filter(|path| !path.is_empty()) {
+        let example = part_path(path, volume.unix_ms());
+        let Some((start, _)) = split_time(&example) else {
+            continue;
+        };
+        let mut found = volume.paths_starting_with(start)?;
+        for listed in starting_with(volume, start) {
+            found.push(listed?.path);
+        }
+        all.extend(found.into_iter().filter(|part| is_part_of(part, path)));
+    }
+    Ok(Vec::from_iter(all))
 }

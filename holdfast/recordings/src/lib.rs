@@ -24,7 +24,7 @@
 //! 1. A recording keeps its identity through every rename, and follows its directory even without a file (`moves`). An
 //!    object is known by its archive and its hash (`catalog`).
 //! 2. An archive is known by the marker in it, and not by its address (`archive`).
-//! 3. Where a file is now decides whether it is a recording ([`holds_recordings`]).
+//! 3. Where a file is now decides whether it is a recording (`holds_recordings` in the mount).
 //! 4. A local file is deleted only if it is an unused recording whose copy has just been verified, and would outlast
 //!    this node (`retention`).
 //! 5. An object is deleted only if it has a named recording's hash and no other recording needs it (`purge`).
@@ -46,11 +46,11 @@ pub mod backlog;
 pub mod carried;
 pub mod catalog;
 pub mod clock;
+pub mod commands;
 pub mod deletions;
 mod error;
 pub mod hold;
 mod index;
-pub mod interrupted;
 #[cfg(test)]
 mod model;
 pub mod moves;
@@ -62,18 +62,18 @@ pub mod purge;
 mod reindex;
 pub mod retention;
 mod rules;
-pub mod sparse;
+pub mod service;
+pub mod session;
 pub mod store;
 mod upload;
 mod volume;
 pub mod watch;
-pub mod wav;
 
 pub use error::{Error, Result};
 pub use names::{hex, is_within};
 pub use rules::DeletionRules;
 pub use store::Store;
-pub use volume::{Change, Directory, File, RecordingId, Version, Volume, holds_recordings};
+pub use volume::{Change, File, RecordingId, Version, Volume};
 
 /// The BLAKE3 hash of a content.
 pub type Hash = [u8; 32];

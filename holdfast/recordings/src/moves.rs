@@ -9,34 +9,10 @@
 
 use bytes::Bytes;
 use holdfast_proto::recordings::DirectoryMove;
+use holdfast_storage::meta::recordings::MOVES;
 use prost::Message as _;
 
-use crate::{Change, Error, Result, Volume};
-
-/// The prefix of the moves' keys. A big-endian number follows.
-pub const MOVES: &[u8] = b"mrec/move/";
-
-/// Returns the records for one rename. `next` is the number for the first of them, and is advanced. It must be higher
-/// than the number of every stored move.
-pub fn records(rename: DirectoryMove, is_exchange: bool, next: &mut u64) -> Vec<Change> {
-    let DirectoryMove { from, to, versions_end } = rename;
-    let paths = if is_exchange {
-        // An exchange of two directories becomes three moves through a temporary name.
-        let aside = Bytes::from(format!(".holdfast-exchange-{next}"));
-        vec![(to.clone(), aside.clone()), (from.clone(), to), (aside, from)]
-    } else {
-        vec![(from, to)]
-    };
-    let record = |(from, to)| {
-        let key = [MOVES, &next.to_be_bytes()].concat().into();
-        *next += 1;
-        (
-            key,
-            Some(DirectoryMove { from, to, versions_end }.encode_to_vec().into()),
-        )
-    };
-    paths.into_iter().filter(|(from, to)| from != to).map(record).collect()
-}
+use crate::{Error, Result, Volume};
 
 /// Returns the new path of `path`, or `None` if it is not below the renamed directory.
 pub fn destination(rename: &DirectoryMove, path: &[u8]) -> Option<Bytes> {

@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 
 use crate::Change;
-use crate::catalog::{COPIES, Listed};
+use crate::catalog::Listed;
+use holdfast_storage::meta::recordings::COPIES;
 
 type Written = Mutex<Vec<Listed>>;
 

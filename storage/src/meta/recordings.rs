@@ -16,6 +16,9 @@ use bytes::{Buf, BufMut, Bytes};
 pub(crate) const PREFIX: &[u8] = b"mrec/";
 pub const VERSIONS: &[u8] = b"mrec/version/";
 pub const FILES: &[u8] = b"mrec/file/";
+pub const COPIES: &[u8] = b"mrec/copy/";
+/// The prefix of the records of renamed directories. A big-endian number follows.
+pub const MOVES: &[u8] = b"mrec/move/";
 const FORMAT: u8 = 1;
 
 /// The least number of bytes that a kept version counts against the space limit. This bounds the number of versions.

@@ -17,12 +17,12 @@ mod steps;
 pub mod view;
 mod xattr;
 
+use self::op::{Op, Refusal, Reply};
+use self::view::View;
 use crate::log::effects::Effect;
 use crate::meta::class::Class;
 use crate::meta::key::{self, Key};
 use crate::meta::record::{FIRST_COOKIE, Inode};
-use crate::plan::op::{Op, Refusal, Reply};
-use crate::plan::view::View;
 use crate::types::{Ino, Time};
 use bytes::Bytes;
 use scratch::{Scratch, Stop};

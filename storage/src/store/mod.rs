@@ -16,6 +16,8 @@ pub mod unverified;
 
 pub use kept::KeptRecord;
 
+use self::kept::KeptState;
+use self::unverified::Unverified;
 use crate::data::{self, DataFiles, blocks, sums};
 use crate::disk::buffer::Buffer;
 use crate::disk::{Disk, Space};
@@ -27,8 +29,6 @@ use crate::meta::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
 use crate::overlay::{Known, Overlay, Piece};
 use crate::plan::op::Refusal;
 use crate::plan::view::{Seen, View};
-use crate::store::kept::KeptState;
-use crate::store::unverified::Unverified;
 use crate::types::{BLOCK, Ino, LogIndex};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};

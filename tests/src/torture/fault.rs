@@ -31,7 +31,7 @@ pub(super) fn fault(call: &str, errno: Errno) -> Fault {
 
 macro_rules! wrong {
     ($($text:tt)*) => {
-        return Err(crate::torture::fault::Fault::Wrong(format!($($text)*)))
+        return Err(self::Fault::Wrong(format!($($text)*)))
     };
 }
 pub(super) use wrong;

@@ -10,7 +10,7 @@
 
 mod node;
 mod open;
-mod resolve;
+pub mod resolve;
 mod rooted;
 #[cfg(test)]
 mod tests;

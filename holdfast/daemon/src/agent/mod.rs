@@ -12,9 +12,9 @@ mod service;
 
 pub(crate) use service::AgentService;
 
-use crate::local::LocalNode;
-use crate::orders::Register;
-use crate::peers::Peers;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::Peers;
 use holdfast_config::{Unit, UnitControl};
 use holdfast_health::catalog::{Finding, Findings, Rule};
 use holdfast_health::status::procedures::{self, Progress};

@@ -5,7 +5,7 @@
 //! reports.
 
 use super::AgentLink;
-use crate::backup::RestoreGuard;
+use holdfast_cluster::node::restore::RestoreGuard;
 use holdfast_fuse_mount::traffic;
 use holdfast_health::status::Key;
 use holdfast_proto::control::agent_server::Agent;

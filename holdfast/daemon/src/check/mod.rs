@@ -1,12 +1,13 @@
 //! Runs `holdfast check` on the active node and streams its findings to the operator.
 
+pub mod command;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 mod words;
 
-use crate::local::LocalNode;
 use crate::repair::Repairer;
 use bytes::Bytes;
+use holdfast_cluster::node::local::LocalNode;
 use holdfast_proto::control::{
     CheckDifference, CheckEvent, CheckProgress, CheckRequest, CheckVerdict, check_event::Event,
 };

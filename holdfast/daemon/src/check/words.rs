@@ -1,6 +1,6 @@
 //! Describes differences and repairs to the operator.
 
-use crate::local::LocalNode;
+use holdfast_cluster::node::local::LocalNode;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::IntegrityError;
 use holdfast_replicator::integrity::check::{Outcome, Subject};
@@ -97,7 +97,7 @@ impl Paths {
     /// Returns a path to the inode, found through its parent directories.
     pub(super) fn find(&self, local: &LocalNode, ino: Ino) -> Option<String> {
         let may_go_on = |entries| self.read.fetch_add(entries as u64, Ordering::Relaxed) <= READ_MAX;
-        let path = holdfast_host::paths::path_while(local.handle.store(), ino, &may_go_on).ok()?;
+        let path = holdfast_cluster::server::paths::path_while(local.handle.store(), ino, &may_go_on).ok()?;
         Some(format!("/{path}"))
     }
 }

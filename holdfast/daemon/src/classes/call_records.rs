@@ -17,7 +17,7 @@ use holdfast_storage::plan::op::{Op, Step};
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::Ino;
 
-use crate::local::LocalNode;
+use holdfast_cluster::node::local::LocalNode;
 
 /// The number of directory entries that are read at once.
 const PAGE: usize = 1024;

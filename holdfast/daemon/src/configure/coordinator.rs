@@ -20,10 +20,10 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::participant::{ParticipantService, RELOAD_WAIT_MAX};
-use crate::local::LocalNode;
-use crate::orders::Register;
-use crate::peers::{PeerError, Peers, within};
-use crate::sync::blocking;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::{PeerError, Peers, within};
+use holdfast_cluster::node::sync::blocking;
 
 /// The timeout of a step that only reads or writes the file. Three such steps fit into the time after which a node
 /// discards an unfinished change (`EXPIRES_AFTER` in `participant`).

@@ -9,7 +9,7 @@ use holdfast_proto::configure::Change;
 use parking_lot::Mutex;
 
 use crate::agent::AgentLink;
-use crate::local::LocalNode;
+use holdfast_cluster::node::local::LocalNode;
 
 /// Determines the configuration in effect. The agent reports only a fingerprint of its units, so this type remembers
 /// the last list of units that matched the fingerprint.

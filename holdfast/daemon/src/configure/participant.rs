@@ -11,9 +11,9 @@ use std::time::Duration;
 use holdfast_config::Unit;
 use holdfast_config::edit::{self, Replacement};
 use holdfast_config::{Finding, Review, Severity, render, settings, text};
-use holdfast_host::preflight;
 use holdfast_proto::configure::participant_server::Participant;
 use holdfast_proto::configure::{Activated, DiffRequest, Done, NodeSettings, PrepareRequest, Prepared, Transaction};
+use holdfast_setup::server::preflight;
 use holdfast_storage::error::chain;
 use holdfast_system::clock::boottime_ms;
 use holdfast_system::escape;
@@ -22,11 +22,11 @@ use tonic::{Request, Response, Status};
 
 use super::in_effect::{InEffect, changes};
 use crate::agent::AgentLink;
-use crate::local::LocalNode;
-use crate::orders::Register;
-use crate::peers::admit;
-use crate::recordings::Sessions;
-use crate::sync::blocking;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::admit;
+use holdfast_cluster::node::sync::blocking;
+use holdfast_recordings::service::Sessions;
 
 /// A transaction expires after this time, in case its coordinator has disappeared.
 const EXPIRES_AFTER: Duration = Duration::from_secs(60);
@@ -153,7 +153,7 @@ impl ParticipantService {
                 .as_ref()
                 .filter(|_| prepared.refusal.is_empty())
             {
-                crate::recordings::preview(&self.recordings, archive, request.force, &mut prepared);
+                holdfast_recordings::service::preview(&self.recordings, archive, request.force, &mut prepared);
             }
         }
         if prepared.refusal.is_empty() {
@@ -183,7 +183,7 @@ impl ParticipantService {
         let mut findings = review.findings();
         let refusal = match review.config() {
             None => "the new configuration has errors",
-            Some(config) if !crate::live::is_same_member(config, &self.local.config) => {
+            Some(config) if !holdfast_cluster::node::live::is_same_member(config, &self.local.config) => {
                 "the cluster's id, the nodes' names and their order, and this node's name cannot be changed"
             }
             Some(config) => {

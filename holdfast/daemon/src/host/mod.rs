@@ -14,13 +14,14 @@ use holdfast_proto::setup::{
 use tonic::{Request, Response, Status};
 
 use crate::agent::AgentLink;
-use crate::local::LocalNode;
-use crate::orders::Register;
-use crate::peers::{Peers, admit};
 use crate::software::{load_image, mark_as_copy};
-use crate::sync::blocking;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::{Peers, admit};
+use holdfast_cluster::node::sync::blocking;
 
-use holdfast_host::{backups, equipment, leaving, migration};
+use holdfast_backup::install;
+use holdfast_setup::server::{equipment, leaving, migration};
 pub(crate) use restart::state as restart_state;
 pub(crate) use watch::{Surveyed, watch};
 
@@ -87,7 +88,7 @@ impl Machine for HostService {
     async fn set_up_backups(&self, request: Request<BackupSettings>) -> Result<Response<BackupsSetUp>, Status> {
         admit(&self.local.live, &request)?;
         let file = self.local.config.file.clone();
-        let done = blocking(move || backups::set_up(&file, request.get_ref())).await?;
+        let done = blocking(move || install::set_up(&file, request.get_ref())).await?;
         done.map(Response::new).map_err(|error| refusal(&error))
     }
 
@@ -97,7 +98,7 @@ impl Machine for HostService {
         let dismiss = move || {
             leaving::ensure_possible(&running)?;
             if !request.get_ref().check_only {
-                leaving::mark(&running, holdfast_host::jobs::Left::AsStandby)?;
+                leaving::mark(&running, holdfast_cluster::server::left::Left::AsStandby)?;
                 leaving::start_service("leave --standby")?;
             }
             Ok(())

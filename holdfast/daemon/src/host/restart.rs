@@ -18,8 +18,8 @@ use holdfast_proto::setup::RestartRequest;
 use holdfast_system::systemctl;
 
 use super::HostService;
-use crate::local::LocalNode;
-use crate::sync::blocking;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::sync::blocking;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_cluster::node::cadence::next_turn;
 use holdfast_config::Config;
 use holdfast_health::catalog::Kind;
-use holdfast_host::fail2ban::{Fail2ban, Jails};
-use holdfast_host::{databases, firewall, survey};
-use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::control::Notice;
+use holdfast_setup::server::fail2ban::{Fail2ban, Jails};
+use holdfast_setup::server::{databases, firewall, survey};
 use parking_lot::Mutex;
 
 use crate::agent::AgentLink;
-use crate::local::LocalNode;
-use crate::peers::Peers;
-use crate::sync::blocking;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::Peers;
+use holdfast_cluster::node::sync::blocking;
 
 const EVERY: Duration = Duration::from_secs(3);
 /// After a failure, the call to fail2ban or the firewall is retried once in this many rounds.

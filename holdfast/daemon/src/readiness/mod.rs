@@ -16,9 +16,9 @@ pub(crate) use proof::record_healthy_runs;
 pub(crate) use sameness::{awaits_ports, missing_ports, watch_sameness};
 
 use crate::agent::AgentLink;
-use crate::local::LocalNode;
-use crate::peers::Peers;
-use crate::sync::blocking;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::Peers;
+use holdfast_cluster::node::sync::blocking;
 
 const EVERY: Duration = Duration::from_secs(5);
 

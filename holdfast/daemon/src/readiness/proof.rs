@@ -10,8 +10,8 @@ use holdfast_replicator::register;
 use holdfast_system::clock::unix_ms;
 
 use crate::agent::AgentLink;
-use crate::local::LocalNode;
-use crate::orders::Register;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
 
 const EVERY: Duration = Duration::from_millis(700);
 /// How often the record is renewed. A node that crashes cannot record the end of its run, so its record may be out of

@@ -5,20 +5,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_cluster::node::cadence::next_turn;
+use holdfast_cluster::server::backup_key;
 use holdfast_health::status::Key;
 use holdfast_health::status::sameness::{self, JobPart, PortWatch, ServerWatch, Settings};
-use holdfast_host::{backup_key, jobs};
-use holdfast_monitoring::cadence::next_turn;
 use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, Notice};
+use holdfast_setup::server::jobs;
 use holdfast_system::clock::boottime_ms;
 use holdfast_system::escape;
 use tokio::sync::watch;
 
 use crate::agent::AgentLink;
-use crate::local::LocalNode;
-use crate::orders::Register;
-use crate::sync::blocking;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::sync::blocking;
 
 /// The longest pause between two steps. A change of the register, such as `holdfast clear`, causes a step at once.
 const EVERY: Duration = Duration::from_secs(1);

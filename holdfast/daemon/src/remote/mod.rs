@@ -12,16 +12,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_cluster::node::cadence::next_turn;
 use holdfast_config::Timers;
-use holdfast_host::preflight::network::round_trip;
-use holdfast_monitoring::cadence::next_turn;
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::runtime::net::RateLimit;
+use holdfast_setup::server::preflight::network::round_trip;
 use holdfast_system::clock::boottime_ms;
 use tokio::time::sleep;
 
 pub(crate) use self::paced::Paced;
-use crate::local::LocalNode;
+use holdfast_cluster::node::local::LocalNode;
 
 /// The limit must end well before the lease, which may depend on the heartbeats that it delays.
 const LIMIT_EVERY: Duration = Duration::from_millis(50);

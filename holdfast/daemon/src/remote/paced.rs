@@ -20,7 +20,7 @@ pub(crate) struct Paced {
 }
 
 impl Paced {
-    pub(crate) fn new(stream: TcpStream, peer: IpAddr, link: &crate::live::RemoteLink) -> Self {
+    pub(crate) fn new(stream: TcpStream, peer: IpAddr, link: &holdfast_cluster::node::live::RemoteLink) -> Self {
         Self {
             stream,
             peer,

@@ -1,6 +1,7 @@
 //! The I/O of repair: the scrub and the other tasks that find corruption, the requests to peers, and the service that
 //! answers the peers' requests. The decisions are in `holdfast_replicator::integrity`.
 
+pub mod command;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 mod record;

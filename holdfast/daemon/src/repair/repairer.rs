@@ -1,11 +1,11 @@
 //! Connects check and repair to this node's replica, its clock and its peers.
 
 use super::wire;
-use crate::background;
-use crate::integrity::Integrity;
-use crate::local::LocalNode;
-use crate::peers::{PeerError, Peers};
 use bytes::Bytes;
+use holdfast_cluster::node::background;
+use holdfast_cluster::node::integrity::Integrity;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::{PeerError, Peers};
 use holdfast_monitoring::Monitor;
 use holdfast_proto::repair::repair_client::RepairClient;
 use holdfast_proto::repair::{BlockNumber, BlockRequest, ExamineRequest, ValueRequest};
@@ -119,7 +119,7 @@ async fn answer<T>(
     within: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, IntegrityError> {
-    crate::peers::within(within, call)
+    holdfast_cluster::node::peers::within(within, call)
         .await
         .map(tonic::Response::into_inner)
         .map_err(integrity_error)

@@ -4,8 +4,8 @@
 use super::Repairer;
 use super::record::Record;
 use super::repairer::no_thread;
-use crate::background;
 use bytes::Bytes;
+use holdfast_cluster::node::background;
 use holdfast_proto::control::{Scrub, ScrubEvent, ScrubResult};
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::integrity::scrub::{self, Step};
@@ -158,7 +158,7 @@ impl Scrubber {
 fn still_corrupt(repairer: &Repairer) -> Vec<String> {
     let left = repairer.integrity.damage().left.clone();
     let sentences = left.into_iter().take(CORRUPT_NAMED).map(|((ino, number), why)| {
-        let path = holdfast_host::paths::path(repairer.local.handle.store(), ino);
+        let path = holdfast_cluster::server::paths::path(repairer.local.handle.store(), ino);
         let path = path.map_or_else(|_| String::new(), |path| format!(" (/{path})"));
         format!("inode {ino}{path}, block at {}: {why}", number * BLOCK)
     });

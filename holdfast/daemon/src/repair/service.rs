@@ -2,9 +2,9 @@
 //! out the leader's repair orders.
 
 use super::{Repairer, wire};
-use crate::peers::calling_peer_id;
-use crate::sync::blocking;
 use bytes::Bytes;
+use holdfast_cluster::node::peers::calling_peer_id;
+use holdfast_cluster::node::sync::blocking;
 use holdfast_proto::repair::repair_server::Repair;
 use holdfast_proto::repair::{
     BlockAnswer, BlockRequest, ExamineAnswer, ExamineRequest, MendAnswer, MendRequest, ValueAnswer, ValueRequest,

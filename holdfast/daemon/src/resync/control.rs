@@ -2,10 +2,10 @@
 //! cluster's status from a peer.
 
 use crate::describe::{cluster_status, resident_bytes};
-use crate::live::Live;
-use crate::peers::Client;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use holdfast_cluster::node::live::Live;
+use holdfast_cluster::node::peers::Client;
 use holdfast_config::{Config, Node, summary};
 use holdfast_proto::control::agent_server::Agent;
 use holdfast_proto::control::control_client::ControlClient;

@@ -3,8 +3,8 @@
 
 use super::receive::begin;
 use super::size::SizeCache;
-use crate::local::LocalNode;
-use crate::peers::Peers;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::Peers;
 use holdfast_proto::control::NodeStatus;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::resync::{

@@ -1,12 +1,12 @@
 //! The daemon while it receives a resync: it carries the receiver's requests over gRPC and answers status requests.
 
 use super::control::ReceiverControl;
-use crate::live::Live;
-use crate::peers::Client;
 use crate::repair::update_scrub_after_resync;
 use crate::stop::Stop;
 use crate::{STOP_WITHIN, listen, notify};
 use anyhow::Context as _;
+use holdfast_cluster::node::live::Live;
+use holdfast_cluster::node::peers::Client;
 use holdfast_config::Config;
 use holdfast_fuse_mount::Mounted;
 use holdfast_monitoring::Monitor;
@@ -344,7 +344,7 @@ async fn answer<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, R
 }
 
 async fn answer_within<T>(within: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, ResyncError> {
-    crate::peers::within(within, call)
+    holdfast_cluster::node::peers::within(within, call)
         .await
         .map_err(|why| ResyncError::Reported(why.to_string()))
 }

@@ -1,8 +1,8 @@
 //! Measures the size of this node's contents for a resync. That reads all metadata, so it runs in the background and
 //! its result is reused for a while.
 
-use crate::background;
-use crate::local::LocalNode;
+use holdfast_cluster::node::background;
+use holdfast_cluster::node::local::LocalNode;
 use holdfast_storage::store::size::Size;
 use holdfast_system::clock::boottime_ms;
 use parking_lot::Mutex;

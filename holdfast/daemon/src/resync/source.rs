@@ -2,11 +2,11 @@
 //! threads.
 
 use super::size::SizeCache;
-use crate::background;
-use crate::local::LocalNode;
-use crate::peers::calling_peer_id;
 use crate::repair::Repairer;
-use crate::sync::blocking;
+use holdfast_cluster::node::background;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::calling_peer_id;
+use holdfast_cluster::node::sync::blocking;
 use holdfast_proto::copy::copy_server::Copy;
 use holdfast_proto::copy::{
     BeginRequest, Begun, BlocksAnswer, BlocksRequest, EndRequest, Ended, KeysAnswer, KeysRequest, Piece, PiecesRequest,

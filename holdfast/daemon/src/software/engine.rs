@@ -27,7 +27,7 @@ pub(super) fn docker(socket: &str, arguments: &[&str]) -> Result<Piped> {
 
 /// Returns what Docker prints with this format, if that is JSON of the expected shape.
 pub(super) async fn ask_docker<T: DeserializeOwned>(socket: &str, arguments: &[&str]) -> Option<T> {
-    let mut program = Program::new("docker", Limit::Total(holdfast_host::ANSWER_WITHIN));
+    let mut program = Program::new("docker", Limit::Total(holdfast_cluster::server::ANSWER_WITHIN));
     program.arg(format!("--host=unix://{socket}")).args(arguments);
     serde_json::from_slice(&program.capture_async().await.ok()?.success().ok()?).ok()
 }

@@ -9,8 +9,8 @@ mod images;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use holdfast_cluster::server::compared;
 use holdfast_health::status::{Record, words};
-use holdfast_host::compared;
 use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, DataVersion, RecordedImage};
 use holdfast_proto::software::software_server::{Software, SoftwareServer};
@@ -20,10 +20,10 @@ use tonic::{Request, Response, Status};
 
 pub(crate) use self::images::{fetch_images, load_image, mark_as_copy};
 use crate::agent::AgentLink;
-use crate::local::LocalNode;
-use crate::orders::Register;
-use crate::peers::{Peers, admit};
-use crate::sync::blocking;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::{Peers, admit};
+use holdfast_cluster::node::sync::blocking;
 
 pub(crate) struct SoftwareService {
     local: Arc<LocalNode>,

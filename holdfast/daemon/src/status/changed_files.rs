@@ -61,7 +61,8 @@ impl ChangedFiles {
     pub(crate) fn log_files(&self) {
         let unlogged = std::mem::take(&mut *self.unlogged.lock());
         for (what, files) in unlogged {
-            let (names, unfound) = holdfast_host::paths::of_files(self.handle.store(), &files, ENTRIES_READ_MAX);
+            let (names, unfound) =
+                holdfast_cluster::server::paths::of_files(self.handle.store(), &files, ENTRIES_READ_MAX);
             for chunk in names.chunks(FILES_LOGGED) {
                 tracing::warn!(files = %chunk.join(", "), "{what}");
             }
@@ -118,7 +119,7 @@ impl ChangedFiles {
         let files: Vec<_> = files.iter().filter(|ino| self.is_file(**ino)).collect();
         let names: Vec<_> = files
             .iter()
-            .filter_map(|ino| holdfast_host::paths::path(self.handle.store(), **ino).ok())
+            .filter_map(|ino| holdfast_cluster::server::paths::path(self.handle.store(), **ino).ok())
             .map(|path| format!("/{path}"))
             .take(FILES_NAMED)
             .collect();

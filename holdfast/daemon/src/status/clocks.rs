@@ -3,7 +3,7 @@
 
 use holdfast_health::status::words;
 
-use crate::peers::Heard;
+use holdfast_cluster::node::peers::Heard;
 
 /// The smallest difference that is reported. The answer that carries a peer's time may be delayed by half of this.
 /// Synchronized clocks differ by milliseconds.

@@ -11,22 +11,22 @@ pub(crate) use changed_files::ChangedFiles;
 use crate::agent::AgentLink;
 use crate::configure::ParticipantService;
 use crate::describe::{cluster_status, resident_bytes};
-use crate::integrity::Integrity;
-use crate::local::LocalNode;
 use crate::mounts::{MountKind, Mounts};
-use crate::orders::Register;
-use crate::peers::Peers;
-use crate::recordings::Sessions;
 use crate::repair::Scrubber;
 use crate::resync::Offers;
-use crate::snapshot::Registry;
 use crate::space::Warnings;
-use crate::sync::blocking;
+use holdfast_backup::snapshot::Registry;
+use holdfast_cluster::node::cadence::next_turn;
+use holdfast_cluster::node::integrity::Integrity;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::Peers;
+use holdfast_cluster::node::sync::blocking;
 use holdfast_monitoring::Monitor;
-use holdfast_monitoring::cadence::next_turn;
 use holdfast_monitoring::events::notice_log::Logged;
 use holdfast_monitoring::onsets::Onsets;
 use holdfast_proto::control::{ClusterStatus, NodeStatus, PeerView, Role};
+use holdfast_recordings::service::Sessions;
 use holdfast_replicator::register;
 use holdfast_storage::disk::io_uring_refusal;
 use holdfast_system::clock::{boottime_ms, unix_ms};
@@ -53,7 +53,7 @@ pub(crate) struct Sources {
     pub(crate) local_files: crate::local_files::LocalFilesService,
     pub(crate) server: Arc<parking_lot::Mutex<crate::host::Surveyed>>,
     pub(crate) monitor: Arc<Monitor>,
-    pub(crate) backup: Arc<crate::backup::Facts>,
+    pub(crate) backup: Arc<holdfast_cluster::node::restore::Facts>,
     pub(crate) installer: ParticipantService,
     pub(crate) changed_files: ChangedFiles,
     pub(crate) memory: Memory,

@@ -1,5 +1,6 @@
 //! The times of events, as an operator reads and types them.
 
+use holdfast_system::clock::timestamp;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
@@ -72,10 +73,6 @@ fn local_time(text: &str) -> Option<u64> {
         .ok()?;
     let timestamp = TimeZone::system().to_timestamp(time).ok()?;
     Some(timestamp.as_millisecond().try_into().unwrap_or(0))
-}
-
-pub(crate) fn timestamp(unix_ms: u64) -> Option<Timestamp> {
-    Timestamp::from_millisecond(unix_ms.try_into().ok()?).ok()
 }
 
 #[cfg(test)]

@@ -15,9 +15,8 @@ use super::Mutation;
 use super::world::{Object, SYSTEM_DISK, World};
 use crate::store::{Mode, Pieces, Rejection, Stat};
 use crate::watch::Watch;
-use crate::{
-    Change, Directory, Error, File, Hash, RecordingId, Result, Store, Version, Volume, holds_recordings, is_within,
-};
+use crate::{Change, Error, File, Hash, RecordingId, Result, Store, Version, Volume, is_within};
+use holdfast_fuse_mount::recordings::directories::{Directory, holds_recordings};
 
 /// The simulated volume. The mutex is the lock of `Volume::edit`.
 pub(super) struct Cluster(pub(super) Rc<RefCell<World>>, pub(super) Mutex<()>);

@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::watch::Watchers;
-use crate::{Version, is_within, moves};
+use crate::{Version, is_within};
 
 pub(super) const PERIOD_MS: u64 = 20;
 /// The first three directories are at the top, and the others move between them.
@@ -191,7 +191,9 @@ impl World {
             to,
             versions_end: 0,
         };
-        for (key, value) in moves::records(rename, other.is_some(), &mut self.next_move) {
+        for (key, value) in
+            holdfast_fuse_mount::recordings::moves::records(rename, other.is_some(), &mut self.next_move)
+        {
             self.records.insert(key, value.unwrap());
         }
     }

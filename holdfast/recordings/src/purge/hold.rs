@@ -9,9 +9,10 @@ use holdfast_system::escape::printable;
 
 use super::{Choice, Parts, Purge};
 use crate::archive::{Archive, holds};
+use crate::catalog::with_parts;
 use crate::catalog::{self, Listed, put};
-use crate::interrupted::{is_part_of, with_parts};
 use crate::{Error, Result, Volume, carried, hold, is_within};
+use holdfast_fuse_mount::recordings::interrupted::is_part_of;
 
 /// Stands in for the reason of a hold that an earlier release has put on a recording without an archived copy.
 const UNRECORDED: &str = "unrecorded";

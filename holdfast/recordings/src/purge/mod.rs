@@ -19,11 +19,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::archive::{Archive, holds};
+use crate::catalog::with_parts;
 use crate::catalog::{self, Listed, copy_id};
-use crate::interrupted::{is_part_of, with_parts};
 use crate::prompts::Prompts;
 use crate::watch::Watch;
 use crate::{Error, File, Hash, RecordingId, Result, Version, Volume, is_within, names};
+use holdfast_fuse_mount::recordings::interrupted::is_part_of;
 
 /// One thing that was removed, or would be, or the reason why a path cannot be purged.
 #[derive(Debug)]

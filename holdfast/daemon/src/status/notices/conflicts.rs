@@ -1,10 +1,10 @@
 //! Notices about stores that disagree.
 
 use holdfast_health::catalog::Kind;
-use holdfast_monitoring::clock::Clock;
 use holdfast_proto::relation::Summary;
 use holdfast_replicator::node::{Period, Relation};
 use holdfast_replicator::{Conflict, NodeId};
+use holdfast_system::clock::Clock;
 
 use super::Notices;
 

@@ -1,0 +1,113 @@
+//! `holdfast backup get`: copies one file or directory out of a backup. It changes no existing file, so it needs neither
+//! a stop of the PBX nor a procedure.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_cluster::server::local_directories::binds;
+use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
+use rustix::fs::RenameFlags;
+
+use super::download::Download;
+use crate::restic::{Backup, Repository};
+use crate::restore::marker::active_here;
+use crate::restore::{Rules, Selection};
+use holdfast_cluster::procedure::Context;
+
+pub struct Get<'a> {
+    pub repository: &'a Repository,
+    pub backup: &'a Backup,
+    /// The identity of this cluster's file system.
+    pub file_system: u64,
+    /// The absolute path under which the PBX knows the file.
+    pub path: &'a Path,
+    /// The directory that gets the copy.
+    pub to: &'a Path,
+    pub without_archive: bool,
+}
+
+impl Get<'_> {
+    /// Returns the path of the copy.
+    pub fn run(&self, cx: &Context<'_>) -> Result<PathBuf> {
+        // Only the active node tells which recordings have been deleted since the backup.
+        active_here(&cx.status()?)?;
+        let config = cx.config()?;
+        let name = escape::path(self.path);
+        let directories = Vec::from_iter(binds(&config.units));
+        // The path may lead through symbolic links, and may no longer exist.
+        let resolved = holdfast_system::safe_path::resolve(self.path).ok();
+        let relative = (resolved.iter().map(PathBuf::as_path).chain([self.path]))
+            .find_map(|path| in_mount(path, &config.mount.path, &directories))
+            .with_context(|| format!("expected a path in a replicated directory; got {name}"))?;
+        let selection =
+            Selection::of_path(&config.mount.path, &relative).with_context(|| format!("cannot get {name}"))?;
+
+        let to = RootedPath::open_root(&holdfast_system::safe_path::resolve(self.to)?)
+            .with_context(|| format!("--to {}", escape::path(self.to)))?;
+        let ensure_free = |copy: &RootedPath| {
+            let taken = escape::path(copy.path());
+            ensure!(
+                copy.find()?.is_none(),
+                "{taken} exists. Name another directory with --to"
+            );
+            Ok(())
+        };
+        let copy = to.join(relative.file_name().unwrap_or_default());
+        ensure_free(&copy)?;
+
+        // The download is next to its destination, so that only a complete and verified copy gets its name.
+        let work = to.join(format!(".holdfast-get-{:08x}", rand::random::<u32>()));
+        let download = Download {
+            repository: self.repository,
+            backup: self.backup,
+            without_archive: self.without_archive,
+            file_system: self.file_system,
+        };
+        let fetch = || {
+            let files = download.run(cx, &Rules::new(&cx.classes()?, true, selection), &to, &work)?;
+            ensure!(files.join(&relative).find()?.is_some(), "it was purged or has expired");
+            // An SQLite database comes with its journal.
+            let parent = files.join(relative.with_file_name(""));
+            let names = parent.entries()?.collect::<Result<Vec<_>, _>>()?;
+            names.iter().try_for_each(|(name, _)| ensure_free(&to.join(name)))?;
+            for (name, _) in &names {
+                parent.join(name).rename(&to.join(name), RenameFlags::NOREPLACE)?;
+            }
+            Ok(copy.sync_parent()?)
+        };
+        let fetched: Result<()> = fetch();
+        let removed = work
+            .find()
+            .and_then(|found| found.map_or(Ok(()), |_| work.remove_tree()));
+        fetched.with_context(|| {
+            format!(
+                "cannot get {name} from the backup {:.8}. --from names another one of `holdfast backup list`",
+                self.backup.id
+            )
+        })?;
+        removed.with_context(|| format!("removing {}", escape::path(work.path())))?;
+        Ok(copy.path())
+    }
+}
+
+/// Returns where the mount has the file that the PBX knows by this absolute path.
+fn in_mount(path: &Path, mount: &Path, directories: &[PathBuf]) -> Option<PathBuf> {
+    let is_replicated = directories.iter().any(|directory| path.starts_with(directory));
+    let top = if is_replicated { Path::new("/") } else { mount };
+    path.strip_prefix(top).ok().map(Path::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pbxs_own_path_leads_into_the_mount() {
+        let find = |path: &str| in_mount(path.as_ref(), "/srv/holdfast".as_ref(), &["/etc/pbx".into()]);
+        for path in ["/etc/pbx/sip.conf", "/srv/holdfast/etc/pbx/sip.conf"] {
+            assert_eq!(find(path), Some("etc/pbx/sip.conf".into()));
+        }
+        assert_eq!([find("/etc/pbx2"), find("/etc")], [None, None]);
+    }
+}

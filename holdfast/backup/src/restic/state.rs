@@ -1,0 +1,126 @@
+//! Reads and writes the backup job's records in the register, and takes turns with the other nodes.
+//!
+//! The *register* has the values that the nodes share outside the log (docs/internals/adr/0039-the-register.md). A
+//! *turn* is a claim on a job that the daemon holds for this process, so that no other node runs the job meanwhile.
+
+use std::path::Path;
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
+
+use anyhow::{Context as _, Result};
+use holdfast_health::status::backups::{Check, State};
+use holdfast_health::status::view::Cluster;
+use holdfast_proto::backups::jobs_client::JobsClient;
+use holdfast_proto::backups::{self, TurnRequest};
+use tokio::sync::oneshot;
+use tonic::Code;
+
+use super::Repository;
+use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
+
+/// Access to the job's records, through the local daemon.
+pub(super) struct Records<'a> {
+    socket: &'a Path,
+    /// True if the caller uses the repository of the timer's job, which is what the records are about. For any other
+    /// repository, they read as empty and are never written.
+    pub(super) is_timer_repository: bool,
+}
+
+/// This node's turn at a job. Dropping it ends the turn.
+pub(super) struct Turn {
+    /// Disconnects when the thread that holds the turn has ended.
+    taken: Receiver<Result<()>>,
+    /// Dropping this tells that thread to end.
+    _end: oneshot::Sender<()>,
+}
+
+impl Turn {
+    /// Returns true if the daemon has stopped, so that another node may have the turn now.
+    pub(super) fn is_lost(&self) -> bool {
+        !matches!(self.taken.try_recv(), Err(TryRecvError::Empty))
+    }
+}
+
+impl<'a> Records<'a> {
+    /// Opens the records for a command that uses this repository. It counts as the timer's if the job's `settings` name
+    /// it, or if it has the id that the last check has seen.
+    pub(super) fn new(socket: &'a Path, repository: &Repository, settings: &Path) -> Self {
+        let has_same_id = || anyhow::Ok(Self::of_timer(socket).read::<Check>()?.repository == repository.id()?);
+        Self {
+            socket,
+            is_timer_repository: repository.is_configured_in(settings) || has_same_id().unwrap_or(false),
+        }
+    }
+
+    /// Opens the records of the timer's repository.
+    pub(super) fn of_timer(socket: &'a Path) -> Self {
+        Self {
+            socket,
+            is_timer_repository: true,
+        }
+    }
+
+    pub(super) fn read<T: State>(&self) -> Result<T> {
+        let status = block_on(async { Daemon::connect(self.socket.to_owned()).await?.cluster().await })?;
+        Ok(if self.is_timer_repository {
+            T::of(&Cluster::of(&status).orders)
+        } else {
+            T::default()
+        })
+    }
+
+    /// Stores a record. With a daemon of an older release, this succeeds and stores nothing.
+    pub(super) fn write<T: State>(&self, state: &T) -> Result<()> {
+        if !self.is_timer_repository {
+            return Ok(());
+        }
+        let state = backups::State {
+            name: T::NAME.to_owned(),
+            value: serde_json::to_string(state)?,
+        };
+        block_on(async {
+            let daemon = Daemon::connect(self.socket.to_owned()).await?;
+            let call = async {
+                match JobsClient::new(daemon.channel()).set_state(state).await {
+                    Err(status) if status.code() == Code::Unimplemented => Ok(tonic::Response::new(())),
+                    answer => answer.map(|answer| answer.map(drop)),
+                }
+            };
+            Ok(daemon.answer(ANSWER_WITHIN, call).await?)
+        })
+    }
+
+    /// Takes the turn at a job. Returns `None` if the daemon is of an older release, or if the job is running and
+    /// `wait` is false.
+    pub(super) fn take_turn(&self, job: &str, wait: bool) -> Result<Option<Turn>> {
+        let socket = self.socket.to_owned();
+        let request = TurnRequest {
+            job: job.to_owned(),
+            wait,
+        };
+        let (report, taken) = channel();
+        let (_end, ended) = oneshot::channel();
+        // The turn lasts as long as the daemon's stream, so a thread keeps that open. The first message grants the
+        // turn.
+        std::thread::spawn(move || {
+            let hold = async {
+                let mut client = JobsClient::new(Daemon::connect(socket).await?.channel());
+                let mut stream = match client.take_turn(request).await {
+                    Err(status) if status.code() == Code::Unimplemented => return Ok(()),
+                    answer => answer?.into_inner(),
+                };
+                if stream.message().await?.is_some() && report.send(Ok(())).is_ok() {
+                    tokio::select! {
+                        _ = stream.message() => {}
+                        _ = ended => {}
+                    }
+                }
+                anyhow::Ok(())
+            };
+            if let Err(error) = block_on(hold) {
+                let _ = report.send(Err(error));
+            }
+        });
+        let answer = taken.recv().ok().transpose().context("waiting for the other nodes")?;
+        Ok(answer.map(|()| Turn { taken, _end }))
+    }
+}

@@ -1,0 +1,153 @@
+//! `holdfast classes`: shows and changes the classes of directories. A *class* is a setting that determines what writes
+//! and `close` wait for. New files and directories inherit it from their parent.
+
+mod read;
+mod text;
+
+use std::path::{Path, PathBuf};
+
+use crate::client::Daemon;
+use crate::error::{Error, Result};
+use clap::{Args, Subcommand};
+use holdfast_proto::control::{Classes as Listed, ListClassesRequest};
+use holdfast_system::escape;
+
+use crate::terminal::output;
+use crate::terminal::target::{Target, block_on};
+
+/// The daemon may need a while, because it finds the name of each directory by searching that directory's parent.
+const ANSWER_WITHIN: std::time::Duration = std::time::Duration::from_secs(30);
+
+const HELP: &str = "\
+Examples:
+  holdfast classes
+  holdfast classes set recordings /srv/holdfast/recordings";
+
+#[derive(Args)]
+#[command(args_conflicts_with_subcommands = true, after_help = HELP)]
+pub struct Classes {
+    #[command(subcommand)]
+    order: Option<Order>,
+    /// Print one JSON document instead of text
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Subcommand)]
+enum Order {
+    /// Show the class of a file or directory, where it comes from, and the seal of a recording
+    #[command(after_help = "Example:\n  holdfast classes show /srv/holdfast/recordings/call.wav")]
+    Show {
+        /// A file or directory on the mount of the active node
+        path: PathBuf,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Set the class of a directory; new files and directories in it inherit the class
+    #[command(after_help = "Example:\n  holdfast classes set recordings /srv/holdfast/recordings --all")]
+    Set {
+        /// One of default, database, recordings, logs, prompts, durable
+        class: String,
+        /// A directory on the mount of the active node
+        directory: PathBuf,
+        /// Also change the existing contents, except for subdirectories that have a class of their own
+        #[arg(long)]
+        all: bool,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Remove the class of a directory, so that it inherits the class of its parent again
+    #[command(after_help = "Example:\n  holdfast classes clear /srv/holdfast/recordings --all")]
+    Clear {
+        /// A directory on the mount of the active node
+        directory: PathBuf,
+        /// Also change the existing contents, except for subdirectories that have a class of their own
+        #[arg(long)]
+        all: bool,
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+impl Classes {
+    pub fn run(self) -> Result<()> {
+        match self.order {
+            None => {
+                let listed = list(&self.target)?;
+                let text = if self.json {
+                    text::json(&listed)
+                } else {
+                    text::all(&listed)
+                };
+                output::print(&text)?;
+            }
+            Some(Order::Show { path, target }) => {
+                output::print(&read::show(&path, &list(&target)?)?)?;
+            }
+            Some(Order::Set {
+                class,
+                directory,
+                all,
+                target,
+            }) => {
+                if !holdfast_config::CLASSES.contains(&class.as_str()) {
+                    return Err(Error::Argument {
+                        text: class,
+                        right: "no such class; expected default, database, recordings, logs, prompts or durable",
+                    });
+                }
+                crate::client::classes::set(&directory, Some(&class))?;
+                report_and_apply_below(&directory, all, &target)?;
+            }
+            Some(Order::Clear { directory, all, target }) => {
+                crate::client::classes::set(&directory, None)?;
+                report_and_apply_below(&directory, all, &target)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Reports the directory's class after a change. With `all`, it first applies that class to the existing contents,
+/// except for subdirectories that have a class of their own.
+fn report_and_apply_below(directory: &Path, all: bool, target: &Target) -> Result<()> {
+    let resolved = holdfast_system::safe_path::resolve(directory)
+        .map_err(|error| crate::client::classes::explain(directory, error))?;
+    let class = read::class(&resolved)?;
+    let text = if all {
+        let own = list(target)?.given.iter().map(|given| given.inode).collect();
+        let top = holdfast_system::safe_path::RootedPath::open_root(directory)
+            .map_err(|error| crate::client::classes::explain(directory, error))?;
+        let applied = crate::client::classes::apply_below(&top, &class, &own, &output::Terminal)?;
+        if let Some(too_deep) = applied.too_deep {
+            return Err(Error::File {
+                what: "everything else has its new class in",
+                path: directory.to_owned(),
+                source: std::io::Error::other(too_deep),
+            });
+        }
+        format!(
+            "{}: class {class}, also applied to {} below it.\n",
+            escape::path(directory),
+            holdfast_health::status::words::count(applied.changed, "inode")
+        )
+    } else {
+        format!(
+            "{}: class {class} for new files. Existing files keep their class; use --all to change them too.\n",
+            escape::path(directory)
+        )
+    };
+    output::print(&text).map(|_| ())
+}
+
+fn list(target: &Target) -> Result<Listed> {
+    block_on(async {
+        let daemon = Daemon::connect(target.resolve()?).await?;
+        let mut client = daemon.client();
+        daemon
+            .answer(ANSWER_WITHIN, client.list_classes(ListClassesRequest {}))
+            .await
+    })
+}

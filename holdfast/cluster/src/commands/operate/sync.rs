@@ -1,0 +1,236 @@
+//! `holdfast pbx sync`: copies the compared files from this node to the others.
+//!
+//! The *compared files* are those that a unit lists under `compare`. They are not replicated, but should be equal on
+//! all nodes. A `Tree` holds the files at or below one such path.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use crate::client::Daemon;
+use crate::client::nodes::Nodes;
+use crate::client::pbx::surveyed_status;
+use crate::server::ANSWER_WITHIN;
+use crate::server::compared::{has_same_readers, is_equal};
+use anyhow::{Result, bail, ensure};
+use clap::Args;
+use holdfast_config::redact::Redactor;
+use holdfast_health::status::software::outdated_files;
+use holdfast_proto::control::ClusterStatus;
+use holdfast_proto::software::{Entry, Files, Tree};
+use holdfast_system::{Limit, Program, escape};
+
+use super::reachable;
+use crate::commands::screen;
+use crate::terminal::output::say;
+use crate::terminal::question;
+use crate::terminal::target::Target;
+
+#[derive(Args)]
+pub struct SyncFiles {
+    /// Only show the differences
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+    /// Copy from this node although it is not active, or its compose files are older than the data
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Loads the configuration file that the running daemon uses.
+pub(super) async fn load_config(target: &Target) -> Result<holdfast_config::Config> {
+    let socket = target.resolve()?;
+    let target = target.clone();
+    let file = tokio::task::spawn_blocking(move || screen::config_file(&target, &socket)).await?;
+    Ok(holdfast_config::load(&file)?)
+}
+
+impl SyncFiles {
+    pub(super) async fn run(self) -> Result<()> {
+        let config = load_config(&self.target).await?;
+        let nodes = Nodes(&config);
+        let status = nodes.status(config.this).await?;
+        let own = nodes.read_files(config.this).await?;
+        ensure!(
+            self.force || status.active == status.asked,
+            "this node is not active. Run the command on the active node, or add --force if this one has the right files"
+        );
+        // Compose files that may be older than the data must not replace those of the other nodes.
+        if !self.force {
+            let surveyed = surveyed_status(&Daemon::connect(config.socket.clone()).await?).await?;
+            if let Some(alarm) = super::active_agent(&surveyed).and_then(outdated_files) {
+                bail!(escape::printable(&format!(
+                    "{}. {} Nothing was changed",
+                    alarm.what, alarm.advice
+                )));
+            }
+        }
+        let redactor = Redactor::for_operators(&config.file);
+        let mut changes = Vec::new();
+        let mut failures = Vec::new();
+        for node in
+            (0..config.cluster.nodes.len()).filter(|node| *node != config.this && !config.cluster.nodes[*node].removed)
+        {
+            match nodes.read_files(node).await {
+                Ok(theirs) => changes.push((
+                    node,
+                    compare(&own, &theirs, (&status, nodes.name(node)), &redactor, &mut failures)?,
+                )),
+                Err(error) => failures.push(format!("{error:#}")),
+            }
+        }
+        changes.retain(|(_, trees)| !trees.is_empty());
+        if changes.is_empty() && failures.is_empty() {
+            return Ok(say("The compared files are equal on all nodes.")?);
+        }
+        if !changes.is_empty() && !self.dry_run {
+            ensure!(
+                self.yes || question::confirm("Make these changes?")?,
+                "the changes were not confirmed. Nothing was changed"
+            );
+            for (node, trees) in changes {
+                match nodes.write_files(node, Files { trees }).await {
+                    Ok(written) if written.kept_in.is_empty() => {
+                        say(&format!("{} has the files now.", nodes.name(node)))?;
+                    }
+                    Ok(written) => say(&format!(
+                        "{} has the files now. It keeps the previous ones in {}.",
+                        nodes.name(node),
+                        escape::printable(&written.kept_in)
+                    ))?,
+                    Err(error) => failures.push(format!("{error:#}")),
+                }
+            }
+        }
+        let failures: Vec<String> = failures.iter().map(|failure| escape::printable(failure)).collect();
+        ensure!(
+            failures.is_empty(),
+            "not everything can be copied:\n  {}",
+            failures.join("\n  ")
+        );
+        Ok(())
+    }
+}
+
+/// Prints how the peer's files differ from this node's, and returns the trees that the peer needs. Trees that differ
+/// but cannot be copied are added to `failures`.
+fn compare(
+    own: &Files,
+    theirs: &Files,
+    (status, peer): (&ClusterStatus, &str),
+    redactor: &Redactor,
+    failures: &mut Vec<String>,
+) -> Result<Vec<Tree>> {
+    let digest = |node: &str, key: &str| {
+        let agent = reachable(status)
+            .find(|peer_status| peer_status.name == node)?
+            .agent
+            .as_ref()?;
+        Some(&agent.software.iter().find(|item| item.key == key)?.digest)
+    };
+    let mut needed = Vec::new();
+    for old in &theirs.trees {
+        let Some(new) = own.trees.iter().find(|tree| tree.key == old.key) else {
+            continue;
+        };
+        // A node has refused to read this tree for copying. That matters only if the digests in the status differ.
+        if let Some(refusal) = [&new.refusal, &old.refusal]
+            .into_iter()
+            .find(|reason| !reason.is_empty())
+        {
+            if digest(peer, &old.key) != digest(&status.asked, &old.key) {
+                failures.push(format!("{peer}: {}: {refusal}", old.path));
+            }
+            continue;
+        }
+        let mut differs = false;
+        let paths: BTreeSet<_> = old
+            .entries
+            .iter()
+            .chain(&new.entries)
+            .map(|entry| &entry.path)
+            .collect();
+        for path in paths {
+            let [before, after] = [old, new].map(|tree| tree.entries.iter().find(|entry| entry.path == *path));
+            let file = Path::new(&old.path).join(OsStr::from_bytes(path));
+            let name = format!("{peer}: {}", escape::path(file.components().as_path()));
+            match before.zip(after).filter(|(before, after)| is_equal(before, after)) {
+                Some((before, after)) if has_same_readers(before, after) => continue,
+                Some((_, after)) => say(&format!(
+                    "{name} gets the owner {}:{} and the mode {:o}",
+                    after.uid,
+                    after.gid,
+                    after.mode & 0o777
+                ))?,
+                None => show(&name, before, after, redactor)?,
+            }
+            differs = true;
+        }
+        if differs {
+            needed.push(new.clone());
+        }
+    }
+    Ok(needed)
+}
+
+fn show(name: &str, before: Option<&Entry>, after: Option<&Entry>, redactor: &Redactor) -> Result<()> {
+    let verb = match (before, after) {
+        (None, _) => "is added",
+        (_, None) => "is removed",
+        _ => "changes",
+    };
+    say(&format!("{name} {verb}"))?;
+    let [before, after] = [before, after].map(|entry| entry.map_or(&[][..], |present| &present.contents));
+    show_difference(before, after, redactor)
+}
+
+/// Prints a unified diff of the two contents, without their secrets.
+pub(super) fn show_difference(before: &[u8], after: &[u8], redactor: &Redactor) -> Result<()> {
+    let lines = difference(before, after, redactor)?;
+    Ok(lines.iter().try_for_each(|line| say(&format!("  {line}")))?)
+}
+
+#[expect(clippy::disallowed_methods, reason = "the directory is new and private")]
+fn difference(before: &[u8], after: &[u8], redactor: &Redactor) -> Result<Vec<String>> {
+    // A diff may show the lines of a key without the first one, by which the redactor knows them.
+    let has_key = |contents: &[u8]| String::from_utf8_lossy(contents).contains("PRIVATE KEY-----");
+    if has_key(before) || has_key(after) {
+        return Ok(vec!["It has a private key, so its lines are not shown.".to_owned()]);
+    }
+    let directory = tempfile::Builder::new()
+        .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))
+        .tempdir()?;
+    for (file, contents) in [("before", before), ("after", after)] {
+        std::fs::write(directory.path().join(file), contents)?;
+    }
+    let ended = Program::new("diff", Limit::Total(ANSWER_WITHIN))
+        .args(["--unified", "before", "after"])
+        .current_dir(directory.path())
+        .capture()?;
+    let text = String::from_utf8_lossy(&ended.output);
+    // The first two lines name the temporary files.
+    let lines = text.lines().skip(2);
+    Ok(lines.map(|line| escape::printable(&redactor.text(line))).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_difference_shows_that_a_secret_changes_but_not_its_value() {
+        let shown =
+            |before: &str, after: &str| difference(before.as_bytes(), after.as_bytes(), &Redactor::default()).unwrap();
+        assert_eq!(
+            shown("port=1\nsecret=old\n", "port=2\nsecret=new\n")[1..],
+            ["-port=1", "-secret=[redacted]", "+port=2", "+secret=[redacted]"]
+        );
+        let key = |end: &str| format!("-----BEGIN PRIVATE KEY-----\n1\n2\n3\n4\n{end}\n");
+        assert!(!shown(&key("hunter1"), &key("hunter2")).concat().contains("hunter"));
+    }
+}

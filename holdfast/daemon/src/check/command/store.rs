@@ -1,0 +1,55 @@
+//! `holdfast check --store`: prints the result of checking a stopped node's store.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use holdfast_health::status::words::{bytes, count};
+use holdfast_setup::check::{self, Checked};
+use serde_json::json;
+
+use holdfast_cluster::terminal::output::{Terminal, complain, print};
+
+pub(super) fn run(directory: &Path, repair: bool, as_json: bool) -> anyhow::Result<ExitCode> {
+    let (text, code) = verdict(&check::run(directory, repair, as_json, &Terminal)?, as_json);
+    print(&text)?;
+    Ok(ExitCode::from(code))
+}
+
+/// Returns the text for standard output and the exit code.
+fn verdict(checked: &Checked, as_json: bool) -> (String, u8) {
+    let left = checked.problems - checked.repaired;
+    let code = u8::from(left > 0);
+    if as_json {
+        let document = json!({
+            "sound": left == 0,
+            "at_index": checked.at.0,
+            "keys": checked.keys,
+            "bytes": checked.bytes,
+            "wrong": checked.problems,
+            "mended": checked.repaired,
+            "found": checked.found,
+        });
+        return (format!("{document:#}\n"), code);
+    }
+    let scope = format!(
+        "{} of metadata and {} of data, as of log entry {}",
+        count(checked.keys, "key"),
+        bytes(checked.bytes),
+        checked.at
+    );
+    let unlisted = checked.problems - checked.found.len() as u64;
+    if unlisted > 0 {
+        complain(&format!("and {unlisted} more"));
+    }
+    let text = match (left, checked.repaired) {
+        (0, 0) => format!("intact: {scope}\n"),
+        (0, repaired) => format!("intact now: {repaired} repaired; {scope}\n"),
+        (left, repaired) => format!(
+            "not intact: {} left, {repaired} repaired; {scope}\n  The remaining repairs need the peers. Start the \
+             daemon, then run `holdfast scrub` for corrupt blocks and `holdfast check --repair` for other \
+             differences.\n  If the daemon does not start, see \"Resync a node\" in docs/operations.md.\n",
+            count(left, "problem")
+        ),
+    };
+    (text, code)
+}

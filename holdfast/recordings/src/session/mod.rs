@@ -1,0 +1,103 @@
+//! The active node's background work on recordings. It goes through the store and never through the kernel, which could
+//! deadlock the daemon. Nothing here runs on a FUSE thread.
+//!
+//! Everything that must survive a failover is in the replicated metadata (`records`). The lists of pending work are in
+//! memory, and a scan of the inodes rebuilds them.
+
+mod header;
+mod inventory;
+mod records;
+mod renames;
+mod upkeep;
+mod volume;
+
+pub use header::Outcome;
+pub use inventory::{Births, File, Walk, describe_copy, version_id};
+pub use upkeep::Upkeep;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use crate::active::Work;
+use crate::clock::Clock;
+use bytes::Bytes;
+use holdfast_config::recordings::Recordings as Settings;
+use holdfast_proto::recordings::Interruption;
+use holdfast_replicator::Handle;
+use holdfast_storage::types::Ino;
+use holdfast_system::clock::boottime_ms;
+use parking_lot::Mutex;
+
+use holdfast_fuse_mount::recordings::{RecordingRules, Recordings};
+
+/// Returns the settings that are in effect now.
+pub type ReadSettings = Arc<dyn Fn() -> Settings + Send + Sync>;
+/// Returns what `Volume::servers` does.
+pub type ListServers = Box<dyn Fn() -> BTreeSet<String> + Send + Sync>;
+
+/// The state of one period as the active node.
+pub struct Session {
+    files: Arc<Recordings>,
+    handle: Handle,
+    settings: ReadSettings,
+    servers: ListServers,
+    /// The failover or switchover with which this period began.
+    takeover: Interruption,
+    /// When this period began, on `CLOCK_BOOTTIME`.
+    began_ms: u64,
+    /// The first scan has not yet reached the inodes below this number.
+    unscanned_below: AtomicU64,
+    /// This lock is held from reading a record until the change to that record is sequenced.
+    editing: Mutex<()>,
+    /// A directory and a name for each recording that has or had several names.
+    links: Mutex<HashMap<Ino, (Ino, Bytes)>>,
+    work: Work,
+    clock: Mutex<Clock>,
+    has_ended: AtomicBool,
+}
+
+impl Session {
+    pub fn new(
+        files: Arc<Recordings>,
+        handle: Handle,
+        settings: ReadSettings,
+        servers: ListServers,
+        takeover: Interruption,
+    ) -> Self {
+        Self {
+            files,
+            handle,
+            settings,
+            servers,
+            takeover,
+            began_ms: boottime_ms(),
+            unscanned_below: AtomicU64::new(u64::MAX),
+            editing: Mutex::default(),
+            links: Mutex::default(),
+            work: Work::default(),
+            clock: Mutex::default(),
+            has_ended: AtomicBool::new(false),
+        }
+    }
+
+    /// Makes the scans and reads that are still running fail.
+    pub fn end(&self) {
+        self.has_ended.store(true, Ordering::Release);
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Acquire)
+    }
+}
+
+pub fn rules(settings: &Settings) -> RecordingRules {
+    RecordingRules {
+        keep_truncated: settings.keep_truncated,
+        keep_replaced: settings.keep_replaced,
+        keep_deleted: settings.keep_deleted,
+        keep_bytes: settings.keep_bytes,
+        repairs: settings.repair_after_failover,
+        report_renames: settings.archive.is_some() || settings.keep_truncated,
+    }
+}

@@ -1,0 +1,260 @@
+//! Adds to a migration what the PBX's own settings say about its directories and files.
+//!
+//! To *take in* a directory is to replicate it. A path that is not replicated can be *compared* instead: it is added to
+//! a unit's `compare` list, and status reports if it differs between the nodes. `holdfast config update` uses this
+//! module too.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use crate::migrate::{Common, is_shared, ownership};
+use crate::profile::{CERTBOT, Profile};
+use crate::server::databases;
+use anyhow::{Result, bail};
+use holdfast_cluster::server::local_directories::binds;
+use holdfast_cluster::server::services;
+use holdfast_config::{ClassRule, Unit, UnitControl, edit};
+use holdfast_health::status::words;
+use holdfast_system::{escape, links};
+
+use holdfast_cluster::terminal::output::say;
+use holdfast_cluster::terminal::question;
+
+/// The PBX whose settings are examined.
+pub(crate) struct Discovery<'a> {
+    pub(crate) units: Vec<Unit>,
+    pub(crate) profile: Option<&'a Profile>,
+    pub(crate) questions: Questions,
+}
+
+/// Whether the operator is asked about a directory that may belong to another program.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Questions {
+    /// The question is always asked.
+    Asked,
+    /// `--yes` or `--dry-run` was given, so a script expects no question.
+    OnlyAtTerminal,
+    /// Nothing is asked and the directory is left out. `config update` uses this, because the question belongs to the
+    /// migration.
+    Declined,
+}
+
+impl Discovery<'_> {
+    /// Returns the data directories of the databases among the units' services.
+    fn databases(&self) -> impl Iterator<Item = PathBuf> {
+        services::of(&self.units).flat_map(|service| databases::of_service(service).directories)
+    }
+
+    /// Returns the directories that are taken in besides the `named` ones.
+    pub(crate) fn directories(&self, named: &[PathBuf]) -> Result<Vec<PathBuf>> {
+        let of_settings = self.profile.map(Profile::directories).transpose()?.unwrap_or_default();
+        let found: BTreeSet<PathBuf> = self.databases().chain(of_settings.replicated).collect();
+        let is_of_pbx = self.ownership();
+        let mut taken = named.to_vec();
+        // A named directory may be a link to a volume.
+        taken.extend(named.iter().flat_map(|path| path.canonicalize()));
+        let known = taken.len();
+        // The binds of the optional units are not among the named directories yet.
+        taken.extend(binds(&self.units).into_iter().filter(|bind| !named.contains(bind)));
+        // Refuse to replicate only a part of a database's directory.
+        for database in self
+            .databases()
+            .filter(|path| !taken.iter().any(|above| path.starts_with(above)))
+        {
+            if let Some(inside) = taken.iter().find(|path| path.starts_with(&database)) {
+                bail!(
+                    "{} is inside the database's directory {}. Name that one instead. Nothing was changed",
+                    escape::path(inside),
+                    escape::path(&database)
+                );
+            }
+        }
+        // Take in each directory from the settings that is not handled yet and that a bind may cover.
+        for directory in found {
+            let is_settled = taken
+                .iter()
+                .any(|path| directory.starts_with(path) || path.starts_with(&directory))
+                || self.units.iter().any(|unit| unit.accepts_local(&directory));
+            if !is_settled && !is_shared(&directory) && (is_of_pbx(&directory) || self.ask(&directory)?) {
+                taken.push(directory);
+            }
+        }
+        // For each file that the settings name, consider its directory. Ask only once about each.
+        let mut declined = BTreeSet::new();
+        for file in &of_settings.files {
+            let common = Common {
+                replicated: &taken,
+                units: &self.units,
+            };
+            let directory = common.need_of(file).and_then(|need| need.directory);
+            let Some(directory) = directory.filter(|directory| !declined.contains(directory)) else {
+                continue;
+            };
+            if is_of_pbx(&directory) || self.ask_for_directory_of(file, &directory)? {
+                taken.push(directory);
+            } else {
+                declined.insert(directory);
+            }
+        }
+        Ok(taken.split_off(known))
+    }
+
+    /// Returns a function that tells whether a path may be taken in without a question.
+    fn ownership(&self) -> impl Fn(&Path) -> bool {
+        let places = self.profile.map(Profile::places).unwrap_or_default();
+        let recognised = Profile::of_units(&self.units);
+        let names = self.profile.or(recognised.as_ref()).map(Profile::users);
+        let users = ownership::users(&self.units, &names.unwrap_or_default());
+        move |path| ownership::is_of_pbx(path, &places, &users)
+    }
+
+    /// Works like `with_named_files`, and tells the operator which paths are compared. Returns the new text, and those
+    /// of the paths that the migration must not copy to the other servers.
+    pub(super) fn compare_named_files(&self, file: &Path, text: &str) -> Result<(String, Vec<PathBuf>)> {
+        let (text, compared) = self.with_named_files(file, text, &[])?;
+        let future = holdfast_config::parse_without_keys(file, &text)?;
+        let mut replicated: Vec<PathBuf> = binds(&future.units).into_iter().collect();
+        replicated.push(future.mount.path.clone());
+        let is_of_pbx = self.ownership();
+        let mut unconfirmed = compared.clone();
+        unconfirmed.retain(|path| match links::leads_into(path, &replicated) {
+            // Only the link itself would be copied, so the directory that contains it decides.
+            true => !is_of_pbx(&path.with_file_name("")),
+            // A copy of a directory would remove the other programs' files from it.
+            false => path.is_dir() || !is_of_pbx(path),
+        });
+        if !compared.is_empty() {
+            let names: Vec<String> = compared.iter().map(escape::path).collect();
+            say(&format!(
+                "The servers compare {}, which the PBX's settings name.",
+                words::list(&names)
+            ))?;
+        }
+        if !unconfirmed.is_empty() {
+            say("If status then reports a difference, copy the files with `holdfast pbx sync`.")?;
+        }
+        Ok((text, unconfirmed))
+    }
+
+    /// Extends the future configuration `text` for the paths that the PBX's settings name outside the replicated
+    /// directories and the `added` ones. They go into the main unit's `compare` and `requires`. Returns the new text
+    /// and the compared paths.
+    pub(crate) fn with_named_files(
+        &self,
+        file: &Path,
+        text: &str,
+        added: &[PathBuf],
+    ) -> Result<(String, Vec<PathBuf>)> {
+        let future = holdfast_config::parse_without_keys(file, text)?;
+        let mut replicated: Vec<PathBuf> = binds(&future.units).into_iter().collect();
+        replicated.extend_from_slice(added);
+        replicated.push(future.mount.path.clone());
+        let common = Common {
+            replicated: &replicated,
+            units: &future.units,
+        };
+        // An error is ignored here, because `Self::directories` reports it.
+        let named = self
+            .profile
+            .and_then(|profile| profile.directories().ok())
+            .unwrap_or_default();
+        let shared = named.replicated.iter().filter(|directory| is_shared(directory));
+        let needs = shared.chain(&named.files).filter_map(|path| common.need_of(path));
+        let compared: BTreeSet<PathBuf> = needs.flat_map(|need| need.compared).collect();
+        let compared: Vec<PathBuf> = compared.into_iter().collect();
+
+        let text = edit::with_paths(file, text, (self.main_unit(), "compare"), &compared)?;
+        let required: Vec<PathBuf> = common.required(&named).into_iter().collect();
+        let text = edit::with_paths(file, &text, (self.main_unit(), "requires"), &required)?;
+        Ok((text, compared))
+    }
+
+    /// Returns the index of the last critical unit, or 0 if there is none.
+    fn main_unit(&self) -> usize {
+        self.units.iter().rposition(|unit| unit.critical).unwrap_or(0)
+    }
+
+    /// Asks whether to take in a directory that none of the PBX's users owns.
+    fn ask(&self, directory: &Path) -> Result<bool> {
+        if self.questions == Questions::Declined {
+            return Ok(false);
+        }
+        let what = format!(
+            "the PBX's settings name {}, which none of its users owns",
+            escape::path(directory)
+        );
+        if self.questions == Questions::OnlyAtTerminal && !question::is_at_terminal() {
+            bail!("{what}. Name it on the command line to take it in, or answer at a terminal. Nothing was changed");
+        }
+        say(&format!("WARNING: {what}."))?;
+        question::confirm("Take it in? Its contents then move with the PBX.")
+    }
+
+    /// Asks whether to take in the directory of a file that the settings name.
+    ///
+    /// If nobody can be asked, the answer is no, and the file is compared instead. The exception is certbot's
+    /// directory: comparing would not do there, because certbot replaces its certificates every two months.
+    fn ask_for_directory_of(&self, file: &Path, directory: &Path) -> Result<bool> {
+        if self.questions == Questions::Declined || !question::is_at_terminal() {
+            return Ok(directory == Path::new(CERTBOT));
+        }
+        say(&format!("The PBX's settings name {}.", escape::path(file)))?;
+        question::confirm(&format!(
+            "Take {} in, so that it moves with the PBX? Otherwise the servers only compare the file.",
+            escape::path(directory)
+        ))
+    }
+
+    /// Returns the class `database` for each database's directory, and the classes that follow from the PBX's settings.
+    pub(super) fn classes(&self) -> Vec<ClassRule> {
+        let rule = |directory: PathBuf| ClassRule {
+            path: directory.iter().skip(1).collect(),
+            class: "database".to_owned(),
+        };
+        // An error is ignored here, because `Self::directories` reports it.
+        let found = self
+            .profile
+            .and_then(|profile| profile.directories().ok())
+            .unwrap_or_default();
+        self.databases().map(rule).chain(found.classes).collect()
+    }
+
+    /// Extends the future configuration `text`. The databases' settings files, which all nodes must have in common, go
+    /// into `compare`. The paths below a bind that each node keeps for itself go into `keep_local`.
+    pub(super) fn complete(&self, file: &Path, mut text: String) -> Result<String> {
+        let future = holdfast_config::parse_without_keys(file, &text)?;
+        let bound = binds(&future.units);
+        for (index, unit) in self.units.iter().enumerate() {
+            let UnitControl::Systemd { unit: service } = &unit.control else {
+                continue;
+            };
+            let mut settings = databases::of_service(service).settings;
+            settings.retain(|file| !bound.iter().chain(&unit.compare).any(|path| file.starts_with(path)));
+            for shared in &settings {
+                let contents = String::from_utf8_lossy(&std::fs::read(shared)?).into_owned();
+                if let Some(node) = future
+                    .cluster
+                    .nodes
+                    .iter()
+                    .find(|node| databases::names_address(&contents, node.address))
+                {
+                    bail!(
+                        "{} sets the database's directory, so all servers need it, but it also has the address of {}. \
+                         Move that line into a file of its own on each server. Nothing was changed",
+                        escape::path(shared),
+                        node.name
+                    );
+                }
+            }
+            text = edit::with_paths(file, &text, (index, "compare"), &settings)?;
+        }
+        let recognised = Profile::of_units(&self.units);
+        let found = self
+            .profile
+            .or(recognised.as_ref())
+            .and_then(|profile| profile.directories().ok());
+        let mut local = found.unwrap_or_default().local;
+        local.retain(|path| bound.iter().any(|bind| path.starts_with(bind) && path != bind));
+        Ok(edit::with_paths(file, &text, (self.main_unit(), "keep_local"), &local)?)
+    }
+}

@@ -1,0 +1,22 @@
+//! Sets up a cluster, changes it and takes it apart: `setup`, `join`, `migrate`, `import`, `config`, `node`, `doctor`,
+//! `recover`, `export` and `leave`, with the profiles and the changes to the server that they need.
+
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
+
+pub mod authority;
+pub mod check;
+pub mod commands;
+pub mod directory_lock;
+pub mod doctor;
+pub mod enrolment;
+pub mod export;
+pub mod import;
+pub mod install;
+pub mod kept;
+pub mod migrate;
+pub mod procedures;
+pub mod profile;
+pub mod recover;
+pub mod server;
+pub mod timers;
+pub mod unit_check;

@@ -1,0 +1,107 @@
+//! What `holdfast migrate` knows about the PBX and its data. `procedures::migrate` has the steps.
+//!
+//! A migration imports the PBX's directory and then *sets it aside* by renaming it. The *cut-over* is the part that
+//! begins with the stop of the PBX. [`Facts::stage`] decides where a migration begins if no procedure has a record of
+//! it, which includes one that release 0.2.0 has left unfinished. Nothing is imported once the old directory has been
+//! set aside, or into a cluster that has units.
+
+mod data;
+pub(crate) mod left_behind;
+pub(crate) mod named_files;
+pub mod old_pbx;
+pub mod ownership;
+pub mod parents;
+pub mod projects;
+pub mod users;
+
+pub use data::Data;
+pub use named_files::{Common, Need, is_shared};
+
+/// What this node's disk and configuration show about the directory that is to be migrated.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Facts {
+    /// The directory holds something other than Holdfast's mount.
+    pub has_old_data: bool,
+    /// The renamed old directory exists.
+    pub is_set_aside: bool,
+    /// A cut-over of this directory was confirmed on this node and has not finished.
+    pub is_begun: bool,
+    /// The configuration has units, so the cluster runs a PBX.
+    pub has_units: bool,
+    /// This node's configuration has the directory as the mount path, a link or a bind.
+    pub is_mount: bool,
+}
+
+/// The part of a migration that comes next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// The old directory is still the valid copy, and must be imported.
+    Import,
+    /// The old directory has been set aside, but the cluster lacks the new configuration.
+    Configure,
+    /// The cluster has the new configuration, but the cut-over has not finished.
+    Start,
+    Finished,
+}
+
+impl Facts {
+    /// Returns the stage, or why the directory cannot be migrated.
+    pub fn stage(self) -> Result<Stage, &'static str> {
+        match self {
+            Self {
+                has_units: true,
+                is_mount: false,
+                ..
+            }
+            | Self {
+                has_units: true,
+                has_old_data: true,
+                ..
+            } => Err("the cluster has units already. Use `holdfast migrate --add` to add a directory"),
+            Self {
+                has_units: true,
+                is_begun: true,
+                ..
+            } => Ok(Stage::Start),
+            Self { has_units: true, .. } => Ok(Stage::Finished),
+            Self {
+                has_old_data: true,
+                is_mount: false,
+                ..
+            } => Ok(Stage::Import),
+            Self {
+                has_old_data: false,
+                is_set_aside: true,
+                is_begun: true,
+                ..
+            } => Ok(Stage::Configure),
+            Self { is_mount: true, .. } => {
+                Err("it is the cluster's mount path. Finish a migration on the node where it began")
+            }
+            _ => Err("it is missing or empty. Name the PBX's data directory, on the node that runs the PBX"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interruption_after_any_change_resumes_at_the_right_stage() {
+        let mut facts = Facts::default();
+        let mut after = |change: fn(&mut Facts)| {
+            change(&mut facts);
+            facts.stage().ok()
+        };
+        assert_eq!(after(|facts| facts.has_old_data = true), Some(Stage::Import));
+        assert_eq!(after(|facts| facts.is_begun = true), Some(Stage::Import));
+        // The volume is not mounted after a reboot.
+        assert_eq!(after(|facts| facts.has_old_data = false), None);
+        assert_eq!(after(|facts| facts.is_set_aside = true), Some(Stage::Configure));
+        assert_eq!(after(|facts| facts.is_mount = true), Some(Stage::Configure));
+        assert_eq!(after(|facts| facts.has_units = true), Some(Stage::Start));
+        assert_eq!(after(|facts| facts.is_begun = false), Some(Stage::Finished));
+        assert_eq!(after(|facts| facts.has_old_data = true), None);
+    }
+}

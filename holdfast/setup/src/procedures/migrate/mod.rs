@@ -1,0 +1,196 @@
+//! `holdfast migrate`: takes a running PBX into the cluster.
+//!
+//! This file plans a migration, `steps` has the order of its steps, and `job` does the work. The *cut-over* is the part
+//! in which the PBX is stopped and its old directories are renamed. Release 0.2.0 kept no record of a migration, only a
+//! marker file with its directories, and a cut-over that it has begun is completed here too.
+
+mod conversion;
+mod job;
+mod late_classes;
+mod own_jobs;
+mod steps;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::server::comparison;
+use anyhow::{Context as _, Result, anyhow, ensure};
+use holdfast_cluster::procedure::files::OLD_MIGRATION_MARKER;
+use holdfast_cluster::server::old_data::aside;
+use holdfast_config::{Config, UnitControl, text};
+use holdfast_health::status::words;
+use holdfast_proto::setup::MigrateRequest;
+use holdfast_system::escape;
+
+pub use self::conversion::procedure as conversion;
+pub use self::conversion::{add_directories, convert_links, lists_links};
+pub use self::job::Job;
+pub use self::steps::Plan;
+use crate::migrate::old_pbx::OldPbx;
+use crate::migrate::{Data, Stage};
+use holdfast_cluster::procedure::session::Session;
+use holdfast_cluster::procedure::{Context, Ended, cluster};
+
+pub const NAME: &str = "migrate";
+/// How long to wait for the guards. A standby may be catching up, or a job may have a file open for a moment.
+const GUARDS_WITHIN: Duration = Duration::from_secs(3);
+
+pub struct Migration<'a> {
+    pub data: &'a Data,
+    /// Returns the further directories that the PBX's own settings name.
+    pub discover: &'a dyn Fn() -> Result<Vec<PathBuf>>,
+    /// Returns this node's future configuration and the profile's files. It may ask the operator.
+    pub request: &'a dyn Fn(&Data) -> Result<MigrateRequest>,
+    /// Returns the compared files of that request that the migration must not copy to the other servers.
+    pub unconfirmed_files: &'a dyn Fn() -> Vec<PathBuf>,
+    /// This node's configuration with the classes that it lacks and with `new_timeout`, if that changes it.
+    pub with_classes: Option<String>,
+    /// The election timeout that suits this PBX better than the present one.
+    pub new_timeout: Option<Duration>,
+    /// The operator's shell commands that stop and start the PBX as it runs before the migration.
+    pub stop: Option<&'a str>,
+    pub start: Option<&'a str>,
+    /// Files that cannot be imported are left out.
+    pub accept: bool,
+}
+
+impl Migration<'_> {
+    pub fn run(&self, cx: &Context<'_>) -> Result<Ended> {
+        let session = Session::open(cx, NAME)?;
+        let data = self.data;
+        // An unfinished migration that cannot be undone is continued instead of beginning a new one.
+        if let Some(earlier) = session.undo_earlier::<Job>()? {
+            let job: Job = earlier.job()?;
+            if !job.is_conversion {
+                let named = job
+                    .data
+                    .directories()
+                    .iter()
+                    .filter(|directory| !job.discovered.contains(directory));
+                ensure_same(data, &named.collect::<Vec<_>>(), !cx.is_dry_run)?;
+            }
+            cx.say("Continuing the unfinished migration. Options do not change it.");
+            return session.resume::<Job>(earlier);
+        }
+        let config = cx.config()?;
+        let (stage, is_begun) = stage(&config, data)?;
+        let discovered = if stage == Stage::Import && !is_begun {
+            (self.discover)()?
+        } else {
+            Vec::new()
+        };
+        let data = &data.with(discovered);
+        let request = match stage {
+            Stage::Finished => {
+                let name = data.names(Path::to_owned);
+                cx.say(&match session.has_waited {
+                    true => format!("The migration of {name} has ended; see `holdfast status`."),
+                    false => format!("The cluster already has {name}. Nothing was changed."),
+                });
+                return Ok(Ended::Unchanged);
+            }
+            Stage::Start => MigrateRequest {
+                text: text::read(&config.file)?,
+                ..MigrateRequest::default()
+            },
+            Stage::Import | Stage::Configure => (self.request)(data)?,
+        };
+        let mut job = Job::new(data.clone(), &config, request, cx.is_confirmed || cx.is_dry_run);
+        job.accept = self.accept;
+        job.with_classes = self.with_classes.clone();
+        job.unconfirmed_files = (self.unconfirmed_files)();
+        job.awaits_equipment = [!is_begun; 3];
+        job.discovered = data
+            .directories()
+            .iter()
+            .filter(|directory| !self.data.directories().contains(directory))
+            .cloned()
+            .collect::<Vec<_>>();
+        let mut found = Vec::new();
+        if stage == Stage::Import {
+            cx.say(&format!("The cluster takes in {}.", data.names(Path::to_owned)));
+            found = self.survey(&config, &mut job, is_begun)?;
+            if cx.is_dry_run {
+                job.show_consequences(cx)?;
+                job.review_jobs(cx)?;
+                found.extend(job.failing_probe(cx)?);
+            }
+        }
+        let nodes = cluster::observe_all(cx)?;
+        let plan = Plan {
+            names: config.cluster.nodes.iter().map(|node| node.name.as_str()).collect(),
+            this: config.this,
+            adds_classes: self.with_classes.is_some(),
+            new_timeout: self.new_timeout,
+            moves_mount: matches!(data, Data::Mounted(_)),
+            outdated: (0..3).filter(|&node| nodes[node].outdated.is_some()).collect(),
+            starts_pbx: is_begun || job.old.was_running(),
+            begun: is_begun.then_some(stage),
+            is_restarted: stage == Stage::Start && job.migration_of(cx, config.this)?.is_in_effect,
+        };
+        session.begin(plan.procedure(), job, GUARDS_WITHIN, found)
+    }
+
+    /// Examines the running PBX and the owners of its data, stores the results in `job`, and returns the obstacles
+    /// found.
+    fn survey(&self, config: &Config, job: &mut Job, is_begun: bool) -> Result<Vec<String>> {
+        let directories = &job.data.directories().to_vec();
+        let mut found = Vec::new();
+        if config.never_serves() {
+            found.push("this node has priority 0. Run the command on the server that runs the PBX".to_owned());
+        }
+        let units = holdfast_config::parse_without_keys(&config.file, &job.text)?.units;
+        match OldPbx::survey(&units, directories, (self.stop, self.start), is_begun) {
+            Ok(old) => job.old = old,
+            Err(error) => {
+                job.old = OldPbx::unknown();
+                found.push(format!("{error:#}"));
+            }
+        }
+        // The nodes must have the same ids for the owners of the data, unless the whole PBX runs in containers. The ids
+        // in a container have nothing to do with the names on its host.
+        if units
+            .iter()
+            .any(|unit| !matches!(unit.control, UnitControl::Compose(_)))
+        {
+            match comparison::owners(directories) {
+                Ok(accounts) => job.accounts = accounts,
+                Err(error) => found.push(format!("{error:#}")),
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Fails unless the unfinished migration of the directories `begun` may be continued, and `data` has the same ones.
+fn ensure_same(data: &Data, begun: &[impl AsRef<Path>], may_continue: bool) -> Result<()> {
+    ensure!(
+        may_continue && begun.iter().map(AsRef::as_ref).eq(data.directories()),
+        "the migration of {} is unfinished. Run `holdfast procedure continue`, or repeat the command with the same directories",
+        words::list(
+            &begun
+                .iter()
+                .map(|directory| escape::path(directory.as_ref()))
+                .collect::<Vec<_>>()
+        )
+    );
+    Ok(())
+}
+
+/// Returns the stage at which a migration without a record begins, and whether release 0.2.0 has begun its cut-over.
+fn stage(config: &Config, data: &Data) -> Result<(Stage, bool)> {
+    let marker = config.file.with_file_name(OLD_MIGRATION_MARKER);
+    let begun = match marker.exists() {
+        true => text::read(&marker).with_context(|| format!("reading {}", escape::path(&marker)))?,
+        false => String::new(),
+    };
+    let begun: Vec<_> = begun.lines().map(Path::new).collect();
+    if begun.iter().any(|directory| aside(directory).exists()) {
+        ensure_same(data, &begun, true)?;
+    }
+    let facts = data.facts(config, begun.iter().eq(data.directories()));
+    let stage = facts
+        .stage()
+        .map_err(|why| anyhow!("cannot migrate {}: {why}", data.names(Path::to_owned)))?;
+    Ok((stage, facts.is_begun))
+}

@@ -1,0 +1,6 @@
+//! The procedures that set up a node, migrate a PBX and leave the cluster. `holdfast_cluster::procedure` runs them.
+
+pub mod join;
+pub mod leave;
+pub mod migrate;
+pub mod setup;
