@@ -1,7 +1,12 @@
-//! Creates containers with the Compose program, one run at a time. A container that runs is never replaced.
+//! Creates the containers of a Compose project without starting them, so that a later start only has to run them.
 //!
-//! The methods that return `Poll` are called again at each step until they have a result. See the parent module. A
-//! *pin* is the recorded image that belongs to the data (see `pins`).
+//! A service is *outdated* if it has no container, or a stopped one with the wrong image or settings. A container that
+//! runs is never replaced. The right image is the service's *pin*, the recorded image that belongs to the data (see
+//! `pins`). Without a pin, it is the image that the compose file names. Compose gets it in an override file.
+//!
+//! Nothing here waits or does I/O. A method that returns `Poll` requests calls to Docker or Compose, and its `?`
+//! returns early while an answer is missing. The next step runs the method again from its beginning, and then gets the
+//! answers that have arrived. `since` says how new an answer must be.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,11 +23,22 @@ pub(super) struct Creation {
     project: Arc<Project>,
     /// The services for which Compose has not been run yet.
     names: Vec<String>,
-    /// Decides which containers are outdated. Without it, all are.
+    /// With `Mode::Start`, a container must match the compose file and its pin. With another mode, it must only match
+    /// its pin. With `None`, every stopped container is outdated.
     mode: Option<Mode>,
     pub since: Since,
     /// The run of Compose that is under way.
     running: Option<Call>,
+}
+
+/// A volume that Docker has created from an earlier version of the compose file.
+pub(super) struct OutdatedVolume<'a> {
+    /// Its key in the compose file.
+    key: &'a str,
+    /// Its name in Docker.
+    pub name: &'a str,
+    /// True if it leads to another directory. Otherwise it holds data of its own.
+    has_device: bool,
 }
 
 impl Creation {
@@ -56,17 +72,16 @@ impl Owner {
     pub(super) fn poll_creation(&mut self, step: &mut Step<'_>, creation: &mut Creation) -> Poll {
         loop {
             if let Some(call) = &creation.running {
+                // Wait for the run that is under way. Older answers do not show what it has created.
                 self.ledger.ask::<()>(step, call.clone(), creation.since.number)?;
-                (creation.running, creation.since) = (None, self.recent(step));
+                creation.running = None;
+                creation.since = self.recent(step);
             }
-            let (project, since, outdated) = (&creation.project, creation.since, self.outdated(step, creation)?);
-            let Some(group) = project
-                .creation_groups(outdated.iter().map(String::as_str).collect())
-                .into_iter()
-                .next()
-            else {
-                return Ok(());
-            };
+            let outdated = self.outdated_services(step, creation)?;
+            let project = &creation.project;
+            let since = creation.since;
+            let groups = project.creation_groups(outdated.iter().map(String::as_str).collect());
+            let Some(group) = groups.first() else { return Ok(()) };
             // Create nothing during an unfinished upgrade, because the PBX's upgrade script may be using the same
             // container names.
             if step.mandate.is_active && self.is_data_in_doubt(step, since)? {
@@ -84,29 +99,28 @@ impl Owner {
             if step.mandate.is_standby {
                 self.remove_outdated_volumes(step, project, since)?;
             }
-            self.free_names(step, project, &group, since)?;
+            self.free_names(step, project, group, since)?;
             let starts = false;
-            creation.running = Some(self.up(step, project, &group, starts, since)?);
+            creation.running = Some(self.up(step, project, group, starts, since)?);
             creation.since = self.fresh(step);
             creation.names.retain(|name| !group.contains(&name.as_str()));
         }
     }
 
-    /// Returns the services that do not run, and that have no container or one that is not up to date.
-    pub(super) fn outdated(&mut self, step: &mut Step<'_>, creation: &Creation) -> Poll<Vec<String>> {
-        let (containers, mut outdated) = (self.listed(step, creation.since)?, Vec::new());
+    /// Returns the outdated services among those that are left to create.
+    fn outdated_services(&mut self, step: &mut Step<'_>, creation: &Creation) -> Poll<Vec<String>> {
+        let containers = self.listed(step, creation.since)?;
+        let mut outdated = Vec::new();
         for name in &creation.names {
             let own = Vec::from_iter(of_service(&containers, name));
-            // The minimum of the booleans is `Some(true)` only if there are containers and all are current.
-            if !own.iter().any(|container| container.state.runs())
-                && poll_all(
-                    own.iter()
-                        .map(|container| self.is_current(step, container, name, creation)),
-                )?
-                .into_iter()
-                .min()
-                    != Some(true)
-            {
+            if own.iter().any(|container| container.state.runs()) {
+                continue;
+            }
+            let are_current = poll_all(
+                own.iter()
+                    .map(|container| self.is_current(step, container, name, creation)),
+            )?;
+            if own.is_empty() || are_current.contains(&false) {
                 outdated.push(name.clone());
             }
         }
@@ -121,57 +135,62 @@ impl Owner {
         name: &str,
         creation: &Creation,
     ) -> Poll<bool> {
-        let (service, follows_file) = (&creation.project.services[name], creation.mode == Some(Mode::Start));
-        if creation.mode.is_none() || (follows_file && container.definition.as_ref() != Some(&service.definition)) {
+        let Some(mode) = creation.mode else { return Ok(false) };
+        let service = &creation.project.services[name];
+        let follows_file = mode == Mode::Start;
+        if follows_file && container.definition.as_ref() != Some(&service.definition) {
             return Ok(false);
         }
+        // Images are compared by their content, because a name can move to another image.
         let wanted = match (self.pins(step).of(&creation.project, name), &service.image) {
-            (Some(pin), _) => Some(pin.content.clone()),
-            (None, Some(image)) if follows_file => self
-                .docker::<Option<Image>>(step, Request::Image(image.clone()), creation.since)?
-                .map(|image| image.content),
+            (Some(pin), _) => pin.content.clone(),
+            (None, _) if !follows_file => return Ok(true),
+            (None, Some(image)) => {
+                let named: Option<Image> = self.docker(step, Request::Image(image.clone()), creation.since)?;
+                let Some(named) = named else { return Ok(false) };
+                named.content
+            }
             // Only Compose knows the image that it builds.
-            (None, _) => return Ok(!follows_file),
+            (None, None) => return Ok(false),
         };
-        Ok(wanted.is_some()
-            && self
-                .image_by_id(step, &container.image_id, creation.since)?
-                .map(|image| image.content)
-                == wanted)
+        let used = self.image_by_id(step, &container.image_id, creation.since)?;
+        Ok(used.is_some_and(|image| image.content == wanted))
     }
 
     /// Removes each stopped container whose name one of these services needs. Renaming a service or the project leaves
     /// such a container behind.
     fn free_names(&mut self, step: &mut Step<'_>, project: &Project, names: &[&str], since: Since) -> Poll {
         for old in self.view.all.clone().iter().filter(|container| !container.state.runs()) {
-            let is_own =
-                old.project == project.name || old.files.iter().any(|file| step.settings.compose.file == *file);
-            let is_replaced_by = |name: &&str| {
-                project.services[*name].container_name.as_ref() == Some(&old.name)
-                    && (old.project != project.name || old.service.as_deref() != Some(name))
-            };
-            if is_own && names.iter().any(is_replaced_by) {
+            let is_from_own_file = old.files.iter().any(|file| step.settings.compose.file == *file);
+            let is_own = old.project == project.name || is_from_own_file;
+            let is_in_the_way = names.iter().any(|name| {
+                let has_its_name = project.services[*name].container_name.as_ref() == Some(&old.name);
+                let is_its_container = old.project == project.name && old.service.as_deref() == Some(name);
+                has_its_name && !is_its_container
+            });
+            if is_own && is_in_the_way {
                 self.docker::<()>(step, Request::Remove(old.id.clone()), since)?;
             }
         }
         Ok(())
     }
 
-    /// Returns the key and the name of each volume that does not lead to its `device`, and whether it leads to another.
+    /// Returns the existing volumes that do not lead to the directory which the compose file gives as their `device`.
     /// Compose itself goes on using such a volume.
     pub(super) fn outdated_volumes<'a>(
         &mut self,
         step: &mut Step<'_>,
         project: &'a Project,
         since: Since,
-    ) -> Poll<Vec<(&'a String, &'a String, bool)>> {
+    ) -> Poll<Vec<OutdatedVolume<'a>>> {
         if project.devices.is_empty() {
             return Ok(Vec::new());
         }
         let present: BTreeMap<String, Option<String>> = self.docker(step, Request::Volumes, since)?;
         let outdated = project.devices.iter().filter_map(|(key, (name, wanted))| {
             let device = present.get(name).filter(|device| device.as_ref() != Some(wanted))?;
-            Some((key, name, device.is_some()))
+            let has_device = device.is_some();
+            Some(OutdatedVolume { key, name, has_device })
         });
         Ok(outdated.collect())
     }
@@ -180,24 +199,21 @@ impl Owner {
     /// volume with a device is removed, because it has no data of its own.
     fn remove_outdated_volumes(&mut self, step: &mut Step<'_>, project: &Project, since: Since) -> Poll {
         let containers = self.listed(step, since)?;
-        for (key, name, has_device) in self.outdated_volumes(step, project, since)? {
+        for OutdatedVolume { key, name, has_device } in self.outdated_volumes(step, project, since)? {
             let users = Vec::from_iter(containers.iter().filter(|container| {
                 let service = container.service.as_ref().and_then(|name| project.services.get(name));
-                service.is_some_and(|service| service.device_volumes.iter().any(|volume| volume.source == *key))
+                service.is_some_and(|service| service.device_volumes.iter().any(|volume| volume.source == key))
             }));
             if has_device && !users.iter().any(|container| container.state.runs()) {
-                poll_all(
-                    users
-                        .iter()
-                        .map(|container| self.docker::<()>(step, Request::Remove(container.id.clone()), since)),
-                )?;
-                self.docker::<()>(step, Request::RemoveVolume(name.clone()), since)?;
+                let removals = users.iter().map(|container| Request::Remove(container.id.clone()));
+                poll_all(removals.map(|removal| self.docker::<()>(step, removal, since)))?;
+                self.docker::<()>(step, Request::RemoveVolume(name.to_owned()), since)?;
             }
         }
         Ok(())
     }
 
-    /// Returns the call that creates or starts these services from the data's images.
+    /// Returns the run of `docker compose up` that creates these services, and with `starts` also starts them.
     pub(super) fn up(
         &mut self,
         step: &mut Step<'_>,
@@ -206,11 +222,10 @@ impl Owner {
         starts: bool,
         since: Since,
     ) -> Poll<Call> {
-        let services = poll_all(
-            names
-                .iter()
-                .map(|name| Ok((name, self.overrides(step, project, name, since)?))),
-        )?;
+        let entries = names
+            .iter()
+            .map(|name| Ok((name, self.overrides(step, project, name, since)?)));
+        let services = poll_all(entries)?;
         Ok(Call::Up(Up {
             project: project.name.clone(),
             services: names.iter().map(|name| (*name).to_owned()).collect(),
@@ -219,9 +234,11 @@ impl Owner {
         }))
     }
 
-    /// Returns the service's entry in the override file. It turns the restart policy off, and selects the data's image.
+    /// Returns the service's entry in the override file. It selects the right image, and turns the restart policy off,
+    /// because only the agent may start a container.
     fn overrides(&mut self, step: &mut Step<'_>, project: &Project, name: &str, since: Since) -> Poll<Value> {
-        let (service, pins) = (&project.services[name], self.pins(step));
+        let service = &project.services[name];
+        let pins = self.pins(step);
         let pin = pins.of(project, name);
         let mut overrides = json!({ "restart": "no", "labels": { DEFINITION_LABEL: service.definition } });
         if let Some(reference) = pin.map(|pin| &pin.name).or(service.image.as_ref()) {
@@ -229,6 +246,7 @@ impl Owner {
                 Some(_) => format!("this node lacks the version of the image {reference} that belongs to the data"),
                 None => format!("this node has no image {reference}; load it on all nodes"),
             })?;
+            // A pinned image whose name has moved to another image is selected by its id.
             overrides["image"] = json!(if is_named { reference } else { &image.id });
             overrides["pull_policy"] = json!("never");
             overrides["labels"][IMAGE_LABEL] = json!(reference);

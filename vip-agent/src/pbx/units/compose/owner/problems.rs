@@ -46,7 +46,8 @@ impl Owner {
                 format!("Correct or remove the name. The services are {services}."),
             ));
         }
-        for (_, name, _) in catch_failure(self.outdated_volumes(step, &project, since))?.unwrap_or_default() {
+        for volume in catch_failure(self.outdated_volumes(step, &project, since))?.unwrap_or_default() {
+            let name = volume.name;
             let what = format!("Docker's volume {name} does not lead to the device that {file} names");
             let commands = format!("`docker compose --file {file} down` and `docker volume rm {name}`");
             problems.push(misconfigured(
