@@ -214,7 +214,7 @@ fn only_one_file_touches_what_the_core_advertises() {
     let writer = root.join("node/advertise.rs");
     let mut advertised = advertised_fields();
     assert!(advertised.contains("suspended"), "{advertised:?}");
-    advertised.extend(["set_findings", "set_vip_ungated"].map(str::to_owned));
+    advertised.extend(["placement", "set_vip_ungated"].map(str::to_owned));
     let used_in = |file: &Path| -> BTreeSet<String> {
         let members = first_segments(&code_of(file), "core.").into_iter();
         members.filter(|member| advertised.contains(member)).collect()
@@ -231,10 +231,9 @@ fn only_one_file_touches_what_the_core_advertises() {
         }
     }
 
-    let set_by_set_findings = ["eligible", "findings", "healthy_replica", "last_resort", "second_best"];
-    let not_set: Vec<_> = (&advertised - &used_in(&writer)).into_iter().collect();
     assert_eq!(
-        not_set, set_by_set_findings,
+        used_in(&writer),
+        advertised,
         "`Node::advertise` must set each new field"
     );
 }

@@ -15,7 +15,7 @@
 use super::Node;
 use super::history::relation::Relation;
 use super::history::relations::PeerRecord;
-use crate::raft::core::DEFAULT_PRIORITY;
+use crate::raft::core::{DEFAULT_PRIORITY, PlacementFacts};
 use holdfast_proto::stream::NodeState;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
@@ -26,27 +26,23 @@ impl<D: Disk, M: Meta> Node<D, M> {
     ///
     /// It measures nothing and reads nothing that another thread changes. An additional call therefore has no effect.
     pub(super) fn advertise(&mut self) {
-        // `on_agent` stores each report about vip-agent and the operator's orders.
-        self.core.priority = self.priority();
-        self.core.stop_order = self.agent.stop_order;
+        self.core.placement = PlacementFacts {
+            // `on_agent` stores each report about vip-agent and the operator's orders.
+            priority: Some(self.priority()),
+            stop_order: self.agent.stop_order,
+            // `observe_nodes` collects the findings at each tick, while this node leads without the role, and when it
+            // withdraws.
+            findings: self.observed.own,
+            // `update_room` computes this from each measurement of the free space.
+            space: self.own_space,
+        };
         // This flag travels in the heartbeats, not in the state message.
         let needs_ungated_lease = self.agent.vip_ungated && !self.config.never_serves;
         self.core.set_vip_ungated(needs_ungated_lease);
 
-        // `observe_nodes` collects the findings at each tick, while this node leads without the role, and when it
-        // withdraws. The core derives `eligible`, `second_best`, `last_resort` and `healthy_replica` from them.
-        self.core.set_findings(self.observed.own);
-
         // `step_role` records a suspension in each round, and `update_stall` records a stalled disk at each tick.
         self.core.suspended = self.suspended_in_last_round;
         self.core.disk_stalled = self.stall.is_disk_stalled;
-
-        // `update_room` computes these from each measurement of the free space.
-        let space = self.own_space;
-        self.core.store_free = space.map_or(0, |space| space.free);
-        self.core.store_spare = space.map_or(0, |space| space.spare);
-        self.core.store_headroom = space.map(|space| space.headroom);
-        self.core.store_total = space.map(|space| space.total);
 
         // `update_standing` reads these at each tick. `on_probe` adds the history of a file system that has just begun.
         self.core.history = self.own_store.history;

@@ -152,7 +152,7 @@ pub struct Node<D: Disk, M: Meta> {
     /// The latest measurement of the store's free space.
     probe: worker::Probe,
     /// What `update_room` has last computed from `probe`. It is `None` until then.
-    own_space: Option<disk::room::OwnSpace>,
+    own_space: Option<crate::raft::core::OwnSpace>,
     /// The bytes that both this node and the standby with more space can still store.
     room: u64,
     /// Why this node cannot serve. It still keeps the log and votes, unless it is `withdrawn` as well.

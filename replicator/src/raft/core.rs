@@ -38,6 +38,7 @@ pub use admission::Sizes;
 pub use delivery::Stall;
 pub use leader_exit::Leadership;
 pub use standby::Unfit;
+pub(crate) use standby::{OwnSpace, PlacementFacts};
 
 use crate::raft::fingerprints::Fingerprints;
 use crate::raft::lease::{Lease, Timing};
@@ -45,7 +46,6 @@ use crate::raft::memory_log::{MemoryLog, OldEntries, Wanted};
 use crate::raft::unclean_start::{Permission, Position, UncleanStart};
 use crate::raft::wire::PeerMessage;
 use bytes::Bytes;
-use holdfast_health::catalog::Findings;
 use holdfast_proto::history::{Span, Stage};
 use holdfast_proto::stream;
 use holdfast_storage::apply::Committed;
@@ -281,24 +281,9 @@ pub struct Core<O: OldEntries> {
     quorum_since_term: u64,
     /// True while a lone node must not begin to serve, because another side may have a better claim.
     pub(crate) has_rival: bool,
-    /// This field and the next two are sent to the peers. `NodeState` in `stream.proto` describes them.
-    pub(crate) priority: u32,
-    pub(crate) healthy_replica: bool,
-    pub(crate) last_resort: bool,
-    /// What is wrong with this node. `set_findings` derives `eligible`, `second_best`, `last_resort` and
-    /// `healthy_replica` from it.
-    findings: Option<Findings>,
+    pub(crate) placement: PlacementFacts,
     /// The time at which this node started.
     started_ms: u64,
-    /// This field and the next six are sent to the peers. The owner supplies them, and `NodeState` in `stream.proto`
-    /// describes them.
-    pub eligible: bool,
-    pub second_best: bool,
-    pub store_free: u64,
-    pub store_spare: u64,
-    pub(crate) store_headroom: Option<u64>,
-    pub(crate) store_total: Option<u64>,
-    pub(crate) stop_order: u64,
     /// The bytes that entries may use in the log, excluding the space reserved for votes.
     pub log_room: u64,
     /// The bytes of entries that were accepted but are not in `node.store()` yet.
@@ -426,18 +411,8 @@ impl<O: OldEntries> Core<O> {
             quorum: survivor::Quorum::Normal,
             quorum_since_term: 0,
             has_rival: false,
-            priority: DEFAULT_PRIORITY,
-            healthy_replica: true,
-            last_resort: false,
-            findings: None,
+            placement: PlacementFacts::default(),
             started_ms: now_ms,
-            eligible: true,
-            second_best: true,
-            store_free: 0,
-            store_spare: 0,
-            store_headroom: None,
-            store_total: None,
-            stop_order: 0,
             log_room: u64::MAX,
             stepped_bytes: 0,
             is_log_full: false,

@@ -6,21 +6,10 @@
 
 use crate::id::NodeId;
 use crate::node::Node;
+use crate::raft::core::OwnSpace;
 use crate::write::space::{Floors, headroom};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
-
-/// The space of this node's store, in bytes.
-#[derive(Clone, Copy)]
-pub(in crate::node) struct OwnSpace {
-    /// The free space above the reserve.
-    pub(in crate::node) free: u64,
-    /// The free space that overwrites may use, which includes a part of the reserve.
-    pub(in crate::node) spare: u64,
-    pub(in crate::node) headroom: u64,
-    /// The size of the volume.
-    pub(in crate::node) total: u64,
-}
 
 impl<D: Disk, M: Meta> Node<D, M> {
     /// Decides which changes still fit on this node and on the standby with more space. A write needs both disks.

@@ -69,7 +69,7 @@ impl<O: OldEntries> Core<O> {
     pub(super) fn would_end_hold_in_vain(&self) -> bool {
         // The rule applies only if a hold is configured, and only to a node that cannot serve.
         let can_serve = |findings: Findings| findings.without(&[Finding::Starting]).grade() < Grade::Unable;
-        if self.hold_ms == 0 || self.suspended || self.survivor().is_some() || self.findings.is_none_or(can_serve) {
+        if self.hold_ms == 0 || self.suspended || self.survivor().is_some() || can_serve(self.placement.findings) {
             return false;
         }
 

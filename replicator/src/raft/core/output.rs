@@ -5,10 +5,10 @@
 //! messages that may be sent only after the batch's entries and hard state are synced.
 
 use super::merge_appends::join;
-use super::{Core, Held, Output, Persist, STATE_EVERY_MS};
+use super::{Core, Held, Output, Persist, PlacementFacts, STATE_EVERY_MS};
 use crate::raft::memory_log::{OldEntries, from_raft};
+use crate::raft::released::Flags;
 use crate::raft::wire::{PeerMessage, RaftMessage, travels};
-use holdfast_health::catalog::Findings;
 use holdfast_proto::stream;
 use holdfast_storage::apply::Committed;
 use holdfast_storage::log::HardState;
@@ -223,15 +223,22 @@ impl<O: OldEntries> Core<O> {
     /// Adds a state message for each peer to the output, if one is due. `node::advertise` shows where each value comes
     /// from.
     fn send_state(&mut self, out: &mut Output) {
+        let PlacementFacts {
+            priority,
+            findings,
+            stop_order,
+            space,
+        } = self.placement;
+        let flags = Flags::of(findings);
         let state = stream::NodeState {
             forgetful: self.unclean_start.is_some(),
             last_term: self.node.raft.raft_log.last_term(),
             last_index: self.last(),
             boot: self.config.seed,
             leader: self.node.raft.leader_id,
-            eligible: self.eligible,
-            second_best: self.second_best,
-            store_free: self.store_free,
+            eligible: flags.eligible,
+            second_best: flags.second_best,
+            store_free: space.map_or(0, |space| space.free),
             applied: self.applied,
             stored: self.durable().min(self.committed()),
             // This is set for each receiver below.
@@ -240,14 +247,14 @@ impl<O: OldEntries> Core<O> {
             disk_stalled: self.disk_stalled,
             history: self.history,
             third_store: 0,
-            store_spare: self.store_spare,
-            store_headroom: self.store_headroom,
-            store_total: self.store_total,
-            stop_order: self.stop_order,
-            priority: Some(self.priority),
-            healthy_replica: self.healthy_replica,
-            last_resort: self.last_resort,
-            findings: self.findings.map(Findings::bits),
+            store_spare: space.map_or(0, |space| space.spare),
+            store_headroom: space.map(|space| space.headroom),
+            store_total: space.map(|space| space.total),
+            stop_order,
+            priority,
+            healthy_replica: flags.healthy_replica,
+            last_resort: flags.last_resort,
+            findings: Some(findings.bits()),
             alone: self.reports_alone(),
             stage: self.stage.into(),
             tip: self.tip,

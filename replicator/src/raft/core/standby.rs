@@ -5,7 +5,7 @@
 
 use super::{Core, DEFAULT_PRIORITY, HERE_MS, Peer};
 use crate::raft::memory_log::OldEntries;
-use crate::raft::released::{self, Flags};
+use crate::raft::released;
 use holdfast_health::catalog::{Finding, Findings};
 use holdfast_proto::stream::{NodeState, Third};
 use holdfast_storage::types::LogIndex;
@@ -29,15 +29,36 @@ pub enum Unfit {
     NeverServes,
 }
 
+/// What this node tells its peers so that they can place the PBX and their writes. The owner supplies it, and the core
+/// carries it in its state messages. `NodeState` in `stream.proto` describes the values.
+#[derive(Default)]
+pub(crate) struct PlacementFacts {
+    pub(crate) priority: Option<u32>,
+    pub(crate) findings: Findings,
+    pub(crate) stop_order: u64,
+    /// It is `None` until the first measurement.
+    pub(crate) space: Option<OwnSpace>,
+}
+
+/// The space of this node's store, in bytes.
+#[derive(Clone, Copy)]
+pub(crate) struct OwnSpace {
+    /// The free space above the reserve.
+    pub(crate) free: u64,
+    /// The free space that overwrites may use, which includes a part of the reserve.
+    pub(crate) spare: u64,
+    pub(crate) headroom: u64,
+    /// The size of the volume.
+    pub(crate) total: u64,
+}
+
 /// The free space of a node that has been silent for this long is ignored, because the node may have stopped.
 const ROOM_REPORT_VALID_MS: u64 = 10_000;
 
 impl<O: OldEntries> Core<O> {
-    /// Sets what this node reports about itself.
-    pub(crate) fn set_findings(&mut self, findings: Findings) {
-        let flags = Flags::of(findings);
-        (self.findings, self.eligible, self.second_best) = (Some(findings), flags.eligible, flags.second_best);
-        (self.last_resort, self.healthy_replica) = (flags.last_resort, flags.healthy_replica);
+    /// Returns true if this node reports that it is ready to take over.
+    pub fn is_eligible(&self) -> bool {
+        self.placement.findings.is_ready()
     }
 
     /// Returns the findings that a peer reports, and those that this node observes about it.

@@ -137,7 +137,7 @@ impl World {
         }
         self.await_health()?;
         let from = self.active_or(id);
-        let is_fit = |other: u64| other != id && other != from && self.replica(other).core().eligible;
+        let is_fit = |other: u64| other != id && other != from && self.replica(other).core().is_eligible();
         if !(1..=3).any(is_fit) {
             return Ok(from != id);
         }

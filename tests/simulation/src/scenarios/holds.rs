@@ -113,7 +113,7 @@ pub fn a_stall_of_all_disks_is_held_and_forgiven(world: &mut World) {
     world.expect_thaw(active);
     for _ in 0..12 {
         world.run_unharmed(active, SECOND);
-        assert!(NODES.iter().all(|id| world.replica(*id).core().eligible));
+        assert!(NODES.iter().all(|id| world.replica(*id).core().is_eligible()));
     }
 }
 

@@ -83,7 +83,7 @@ pub fn a_winner_with_priority_zero_accepts_the_last_resort(world: &mut World) {
     world.machines[0].pbx_broken_until_us = 0;
     world.expect_service(FAILOVER_US);
     world.fail_towards(2, 3);
-    assert!(!world.replica(1).core().eligible);
+    assert!(!world.replica(1).core().is_eligible());
     assert_eq!(world.expect_successor(2), 1);
 }
 
@@ -153,7 +153,7 @@ pub fn a_winner_does_not_hand_over_to_the_node_that_has_died(world: &mut World) 
     world.daemon(2, Command::Divergent(Some(NodeId(2))).into());
     world.fail_towards(1, 2);
     let core = world.replica(2).core();
-    assert!(!core.eligible);
+    assert!(!core.is_eligible());
     let term = core.term();
     world.expect_successor(1);
     assert_eq!(world.replica(2).role().term(), term);

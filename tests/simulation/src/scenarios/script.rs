@@ -75,7 +75,7 @@ impl World {
                 core.is_some_and(|core| {
                     core.leader() == Some(active)
                         && !core.is_forgetful()
-                        && (core.eligible || (machine.priority == 0 && core.has_settled()))
+                        && (core.is_eligible() || (machine.priority == 0 && core.has_settled()))
                         && core.durable() >= committed
                 })
             })
