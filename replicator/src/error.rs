@@ -29,8 +29,6 @@ pub enum ReplicaError {
     },
     #[error("reading the certificate files: {0}")]
     Tls(String),
-    #[error(transparent)]
-    Frame(#[from] crate::raft::wire::BadFrame),
     #[error(
         "this node's disk has failed, so nothing more is written to it; the node recovers from its peers at the next start"
     )]

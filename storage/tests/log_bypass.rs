@@ -342,6 +342,8 @@ fn a_resync_removes_the_blocks_of_the_log_that_it_gives_up() {
         replica.meta.clone(),
         &identity(),
         true,
+        None,
+        0,
         &mut |_, _| {},
     )
     .unwrap();

@@ -215,7 +215,7 @@ type Crashed = Option<InFlight>;
 impl Run {
     fn begin() -> Self {
         let disk = SimDisk::new();
-        Log::format_as(disk.clone(), SMALL, ID).expect("formats");
+        Log::format(disk.clone(), SMALL, ID).expect("formats");
         let (log, _) = Log::open(disk.clone(), ID, LogIndex::ZERO).expect("opens");
         Self {
             disk,
@@ -392,16 +392,16 @@ proptest! {
 #[test]
 fn a_crash_while_making_the_log_leaves_none_or_a_whole_one() {
     let disk = SimDisk::new();
-    Log::format_as(disk.clone(), SMALL, ID).expect("formats");
+    Log::format(disk.clone(), SMALL, ID).expect("formats");
     for calls in 0..disk.calls() {
         for seed in 0..8 {
             let disk = SimDisk::new();
             disk.fail_after(calls);
-            Log::format_as(disk.clone(), SMALL, ID).expect_err("crashes");
+            Log::format(disk.clone(), SMALL, ID).expect_err("crashes");
             disk.crash(seed);
             if let Err(error) = Log::open(disk.clone(), ID, LogIndex::ZERO) {
                 assert!(matches!(error, LogError::NotFormatted), "{error}");
-                Log::format_as(disk.clone(), SMALL, ID).expect("is made again");
+                Log::format(disk.clone(), SMALL, ID).expect("is made again");
             }
             let (log, found) = Log::open(disk.clone(), ID, LogIndex::ZERO).expect("opens");
             assert_eq!((found.last, found.torn), (LogIndex::ZERO, None));

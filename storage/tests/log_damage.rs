@@ -25,7 +25,7 @@ fn entry(index: u64, term: u64, size: usize) -> LogEntry {
 
 fn new_log() -> (SimDisk, Log<SimDisk>) {
     let disk = SimDisk::new();
-    Log::format_as(disk.clone(), SMALL, ID).expect("formats");
+    Log::format(disk.clone(), SMALL, ID).expect("formats");
     let (log, _) = Log::open(disk.clone(), ID, LogIndex::ZERO).expect("opens");
     (disk, log)
 }
@@ -268,7 +268,7 @@ fn another_store_s_log_and_a_missing_segment_are_refused() {
     let other = Log::open(disk.clone(), [9; 16], LogIndex::ZERO);
     assert!(matches!(other, Err(LogError::OtherLog { .. })));
     assert!(matches!(
-        Log::format_as(disk.clone(), SMALL, ID),
+        Log::format(disk.clone(), SMALL, ID),
         Err(LogError::AlreadyFormatted)
     ));
     disk.remove(FIRST).expect("there");

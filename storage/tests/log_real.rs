@@ -2,7 +2,7 @@
 
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::LogError;
-use holdfast_storage::log::{HardState, Log, LogEntry};
+use holdfast_storage::log::{Geometry, HardState, Log, LogEntry};
 use holdfast_storage::types::{LogIndex, Term};
 
 const ID: [u8; 16] = [0x1d; 16];
@@ -21,7 +21,7 @@ fn entry(index: u64, size: usize) -> LogEntry {
 fn entries_of_all_sizes_go_round_the_ring_and_are_read_back() {
     let directory = tempfile::tempdir_in("/var/tmp").expect("a folder");
     let disk = RealDisk::open(directory.path()).expect("opens");
-    Log::format(disk.clone(), 16 << 20, ID).expect("formats");
+    Log::format(disk.clone(), Geometry::of_total(16 << 20), ID).expect("formats");
     let (mut log, _) = Log::open(disk.clone(), ID, LogIndex::ZERO).expect("opens");
     let sizes = [0, 1, 4000, 4096, 100_000, 1_200_000];
     let size = |index: u64| sizes[index as usize % sizes.len()];
@@ -62,7 +62,7 @@ fn entries_of_all_sizes_go_round_the_ring_and_are_read_back() {
 fn readers_on_other_threads_see_right_entries_or_trimmed() {
     let directory = tempfile::tempdir_in("/var/tmp").expect("a folder");
     let disk = RealDisk::open(directory.path()).expect("opens");
-    Log::format(disk.clone(), 16 << 20, ID).expect("formats");
+    Log::format(disk.clone(), Geometry::of_total(16 << 20), ID).expect("formats");
     let (mut log, _) = Log::open(disk, ID, LogIndex::ZERO).expect("opens");
     let reader = log.reader();
     let done = std::sync::atomic::AtomicBool::new(false);
@@ -92,7 +92,7 @@ fn readers_on_other_threads_see_right_entries_or_trimmed() {
 fn bytes_between_two_entries_are_known_also_after_a_start() {
     let directory = tempfile::tempdir_in("/var/tmp").expect("a folder");
     let disk = RealDisk::open(directory.path()).expect("opens");
-    Log::format(disk.clone(), 16 << 20, ID).expect("formats");
+    Log::format(disk.clone(), Geometry::of_total(16 << 20), ID).expect("formats");
     let (mut log, _) = Log::open(disk.clone(), ID, LogIndex::ZERO).expect("opens");
     // Each batch takes three blocks.
     for first in [1, 3, 5] {

@@ -180,11 +180,7 @@ fn restored_from(file: &str) -> (SimDisk, SimMeta) {
 }
 
 fn put(disk: &SimDisk, path: &str, bytes: &[u8], len: u64) {
-    let how = OpenHow {
-        create: true,
-        direct: false,
-    };
-    let file = disk.open(path, how).expect("the folder is there");
+    let file = disk.open(path, OpenHow::CREATE).expect("the folder is there");
     file.set_len(len).expect("there is room");
     file.write_at(bytes, 0).expect("there is room");
     file.sync_data().expect("there is room");

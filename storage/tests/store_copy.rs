@@ -14,7 +14,6 @@ use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open;
 use holdfast_storage::plan::op::Op;
 use holdfast_storage::resync::{self, Joint, Source, Target};
-use holdfast_storage::store::ancestry::Span;
 use holdfast_storage::store::checkpoint;
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{LogIndex, Term};
@@ -134,7 +133,7 @@ fn try_copy<'a>(
     (fate, sound, had): (&Fate, bool, u64),
     breaks: &mut impl Iterator<Item = &'a u32>,
 ) -> Result<Identity, StoreError> {
-    let mut target = Target::begin(disk.clone(), meta.clone(), &identity(), sound, &mut |_, _| {})?;
+    let mut target = Target::begin(disk.clone(), meta.clone(), &identity(), sound, None, 0, &mut |_, _| {})?;
     // The target reports its original history however much it has received, because that history decides whether the
     // resync may continue.
     assert_eq!(target.history()?, had);
@@ -269,8 +268,9 @@ fn copy_of(before: &[Step], during: &[Step], after: &[Step], stale: &[Step], fat
 /// but not applied.
 #[test]
 fn a_crash_at_the_start_of_a_resync_keeps_the_record_of_committed_entries() {
-    let begin =
-        |disk: &SimDisk, meta: &SimMeta| Target::begin(disk.clone(), meta.clone(), &identity(), false, &mut |_, _| {});
+    let begin = |disk: &SimDisk, meta: &SimMeta| {
+        Target::begin(disk.clone(), meta.clone(), &identity(), false, None, 0, &mut |_, _| {})
+    };
     for calls in 0.. {
         let mut node = Life::begin(SimDisk::new()).node;
         node.checkpoint().unwrap();
@@ -438,7 +438,7 @@ fn a_resync_that_ends_no_later_than_the_previous_one_still_raises_the_joined_ind
     for (end, expected) in [(20, 51), (50, 51), (60, 60)] {
         let Node { disk, meta, log, .. } = Life::begin(SimDisk::new()).node;
         drop(log);
-        let target = Target::begin(disk, meta, &previous, false, &mut |_, _| {}).unwrap();
+        let target = Target::begin(disk, meta, &previous, false, None, 0, &mut |_, _| {}).unwrap();
         let joint = Joint {
             checkpoint: LogIndex(10),
             checkpoint_term: TERM,
@@ -477,11 +477,6 @@ fn a_resynced_store_knows_the_entries_that_it_has_yet_to_apply() {
     assert!(copy.store.applied() < tip.last);
     assert_eq!(copy.store.awaited_entries(), Some(tip));
     assert_eq!(copy.store.ancestry_tip(), Some(tip));
-    assert!(!copy.store.ancestry_contradicts(&tip));
-    assert!(
-        copy.store
-            .ancestry_contradicts(&Span::of_entry(tip.last, Term(TERM.0 + 1)))
-    );
 }
 
 proptest! {

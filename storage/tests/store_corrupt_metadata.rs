@@ -43,7 +43,7 @@ fn repair(before: &[Step], missed: &[Step], kind: u8, crashes: &[u64], seed: u64
     let mut resync = || -> Result<Identity, StoreError> {
         let identity = Identity::read(&disk)?.expect("it is formatted");
         let (store, reserve) = (disk.clone(), Some(1 << 20));
-        let mut target = holdfast_storage::resync::Target::begin_keeping(
+        let mut target = holdfast_storage::resync::Target::begin(
             store,
             meta.clone(),
             &identity,
@@ -105,8 +105,7 @@ fn the_committed_entries_are_known_after_the_ancestry_is_lost() {
     let (committed, Node { disk, meta, .. }) = (node.logged(), node);
     meta.corrupt(Bytes::from_static(b"z")..Bytes::from_static(b"zz"));
     let target =
-        holdfast_storage::resync::Target::begin_keeping(disk, meta, &identity(), true, None, 0, &mut |_, _| {})
-            .unwrap();
+        holdfast_storage::resync::Target::begin(disk, meta, &identity(), true, None, 0, &mut |_, _| {}).unwrap();
     assert_eq!(target.ancestry().unwrap().tip().unwrap().last, committed);
     // The checksums come from the data files, so no data has to be fetched.
     assert!(target.size().unwrap().bytes >= 64 * 4096);

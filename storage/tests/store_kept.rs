@@ -47,7 +47,7 @@ impl Stopped {
 
     fn begin(&self, reserve: Option<u64>) -> Result<Target<SimDisk, SimMeta>, StoreError> {
         let (disk, meta) = (self.disk.clone(), self.meta.clone());
-        Target::begin_keeping(disk, meta, &self.identity()?, false, reserve, 0, &mut |_, _| {})
+        Target::begin(disk, meta, &self.identity()?, false, reserve, 0, &mut |_, _| {})
     }
 
     fn crash(&self, seed: u64) {
@@ -334,7 +334,7 @@ fn a_deleted_file_is_kept_without_a_copy() {
     let mut source = Life::begin(SimDisk::new());
     source.node.checkpoint().unwrap();
     let (disk, meta) = (store.disk.clone(), store.meta.clone());
-    let mut target = Target::begin_keeping(disk, meta, &identity(), true, Some(RESERVE), 0, &mut |_, _| {}).unwrap();
+    let mut target = Target::begin(disk, meta, &identity(), true, Some(RESERVE), 0, &mut |_, _| {}).unwrap();
     let (calls, read) = (store.disk.calls(), store.disk.bytes_read());
     store.leave_free(0);
     transfer(&mut target, &mut source);
@@ -383,7 +383,7 @@ fn nothing_is_kept_of_an_empty_store_or_against_the_callers_wish() {
     assert_eq!(store.begin(None).unwrap().kept_record(), None);
     let (disk, meta) = (SimDisk::new(), SimMeta::new());
     open::format_as(&disk, &identity(), crate::node::SMALL).unwrap();
-    let target = Target::begin_keeping(disk, meta, &identity(), true, Some(RESERVE), 0, &mut |_, _| {});
+    let target = Target::begin(disk, meta, &identity(), true, Some(RESERVE), 0, &mut |_, _| {});
     assert_eq!(target.unwrap().kept_record(), None);
 }
 
@@ -395,7 +395,7 @@ fn entries_that_are_kept_do_not_count_as_committed() {
     node.make_file(at(1), 10);
     node.append().unwrap();
     let (last, Node { disk, meta, .. }) = (node.logged(), node);
-    let target = Target::begin_keeping(disk, meta, &identity(), true, Some(RESERVE), 0, &mut |_, _| {}).unwrap();
+    let target = Target::begin(disk, meta, &identity(), true, Some(RESERVE), 0, &mut |_, _| {}).unwrap();
     assert_eq!(target.kept_record().unwrap().last, last);
     assert_eq!(target.ancestry().unwrap().tip().unwrap().last, committed);
 }

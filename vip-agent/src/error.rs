@@ -85,8 +85,6 @@ pub enum Error {
         #[source]
         source: Box<bollard::errors::Error>,
     },
-    #[error("Docker: {doing}: no answer within {after:?}")]
-    DockerSlow { doing: &'static str, after: Duration },
     #[error("DOCKER_HOST is {host:?}, which is not a Unix socket; set the unit's docker_socket")]
     DockerHost { host: String },
     #[error("{what}")]
@@ -150,13 +148,8 @@ impl Error {
 
     /// Returns this error and all its sources as one line, for the status or the log.
     pub fn sentence(&self) -> String {
-        let mut text = self.to_string();
-        let mut source = std::error::Error::source(self);
-        while let Some(error) = source {
-            text = format!("{text}: {error}");
-            source = error.source();
-        }
-        text
+        let errors = std::iter::successors(Some(self as &dyn std::error::Error), |error| (*error).source());
+        Vec::from_iter(errors.map(ToString::to_string)).join(": ")
     }
 }
 

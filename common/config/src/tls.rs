@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, DistinguishedName, Error, RootCertStore};
 
 use crate::Tls;
 use crate::text::read_pem;
@@ -82,14 +82,14 @@ fn at_least_start(now: UnixTime, own: &CertificateDer<'_>, chain: &[CertificateD
     UnixTime::since_unix_epoch(Duration::from_secs(seconds))
 }
 
-/// Generates the methods that the client and server verifier traits share. They delegate to the standard verifier in
-/// the given field.
+/// Generates the methods of a rustls verifier that check signatures. They delegate to the verifier in the given field.
+#[macro_export]
 macro_rules! delegate_signatures {
     ($field:ident) => {
-        delegate_signatures!($field, verify_tls12_signature);
-        delegate_signatures!($field, verify_tls13_signature);
+        $crate::delegate_signatures!($field, verify_tls12_signature);
+        $crate::delegate_signatures!($field, verify_tls13_signature);
 
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        fn supported_verify_schemes(&self) -> Vec<::rustls::SignatureScheme> {
             self.$field.supported_verify_schemes()
         }
     };
@@ -97,9 +97,9 @@ macro_rules! delegate_signatures {
         fn $method(
             &self,
             message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
+            certificate: &::rustls::pki_types::CertificateDer<'_>,
+            signature: &::rustls::DigitallySignedStruct,
+        ) -> Result<::rustls::client::danger::HandshakeSignatureValid, ::rustls::Error> {
             self.$field.$method(message, certificate, signature)
         }
     };

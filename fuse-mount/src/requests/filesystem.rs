@@ -66,9 +66,7 @@ impl<B: Backend> ActiveFilesystem<B> {
     pub(crate) fn new(dispatcher: Arc<Dispatcher<B>>) -> Self {
         Self { dispatcher }
     }
-}
 
-impl<B: Backend> ActiveFilesystem<B> {
     /// Submits a change that creates a file, and opens that file.
     fn created(&self, reply: ReplyCreate, op: Op, flags: i32) {
         let access = Access::from_flags(flags);

@@ -101,16 +101,3 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
 #[cfg(test)]
 #[path = "../../../tests/fuzz/src/kept.rs"]
 mod kept;
-
-#[cfg(test)]
-#[test]
-fn every_kept_answer_is_shown_or_refused() {
-    kept::run(&TARGETS, &seeds());
-}
-
-#[cfg(test)]
-#[test]
-#[ignore = "writes tests/fuzz/corpus: for a format that has changed"]
-fn real_encodings_are_written() {
-    kept::write(&seeds());
-}

@@ -98,14 +98,4 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
 mod kept;
 
 #[cfg(test)]
-#[test]
-fn every_input_of_the_corpus_is_accepted_or_refused() {
-    kept::run(&[("answers", answers), ("notes", scrub_record)], &seeds());
-}
-
-#[cfg(test)]
-#[test]
-#[ignore = "writes tests/fuzz/corpus: for a format that has changed"]
-fn real_encodings_are_written() {
-    kept::write(&seeds());
-}
+const TARGETS: [kept::Named<'_>; 2] = [("answers", answers), ("notes", scrub_record)];

@@ -316,7 +316,7 @@ async fn hand_over_role(local: &LocalNode, units_stop: std::time::Duration) {
         }
         // An earlier switchover may have moved the role to another node, or may have left this node active.
         if local.is_active() {
-            local.handle.force_switchover(None).await.map(Some)
+            local.handle.switch_over(None, true).await.map(Some)
         } else {
             Ok(None)
         }

@@ -200,12 +200,7 @@ async fn force(
 async fn switch_over(local: &LocalNode, to: String, is_forced: bool, events: &Events) -> Outcome {
     let from = local.node().name.clone();
     let to = Some(to).filter(|to| !to.is_empty());
-    let mut handing_over = std::pin::pin!(async {
-        match is_forced {
-            true => local.handle.force_switchover(to).await,
-            false => local.handle.switch_over(to).await,
-        }
-    });
+    let mut handing_over = std::pin::pin!(local.handle.switch_over(to, is_forced));
     // The first step is announced only when the switchover has begun, because the request may be refused.
     let has_begun = || local.view().handover.is_some();
     let was_running_before = has_begun();

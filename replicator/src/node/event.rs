@@ -119,11 +119,8 @@ pub enum Command {
     /// Gives the role to the named standby, or to the best one. The result is the name of the new active node.
     Switchover {
         to: Option<String>,
-        done: ReplyTo<Result<String, SwitchoverError>>,
-    },
-    /// Like `Switchover`, but accepts a standby with a worse grade than this node's.
-    ForcedSwitchover {
-        to: Option<String>,
+        /// Accepts a standby with a worse grade than this node's.
+        is_forced: bool,
         done: ReplyTo<Result<String, SwitchoverError>>,
     },
     /// A peer's vip-agent reports that the daemon that held this leadership has exited, and that the VIP is released.

@@ -95,7 +95,7 @@ pub(crate) fn resynced_node() -> Node<SimDisk, SimMeta> {
         }),
         before_tip: None,
     };
-    let target = Target::begin(disk.clone(), meta.clone(), &identity, true, &mut |_, _| {}).unwrap();
+    let target = Target::begin(disk.clone(), meta.clone(), &identity, true, None, 0, &mut |_, _| {}).unwrap();
     let identity = target.finish(&identity, [8; 16], joint).unwrap();
     start(disk, meta, identity)
 }

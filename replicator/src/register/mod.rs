@@ -346,13 +346,8 @@ pub fn hear(node: &impl Environment, status: &NodeStatus) -> bool {
 }
 
 /// Adds the orders to the facts that are sent to vip-agent. `facts.node` must name this node.
-pub fn with_orders(facts: LeaseFacts, copy: &Orders) -> LeaseFacts {
-    let is_restoring = false;
-    with_intent(facts, copy, is_restoring)
-}
-
-/// Does what [`with_orders`] does. `is_restoring` is the one order that the register does not have.
-pub fn with_intent(mut facts: LeaseFacts, copy: &Orders, is_restoring: bool) -> LeaseFacts {
+/// `is_restoring` is the one order that the register does not have.
+pub fn with_orders(mut facts: LeaseFacts, copy: &Orders, is_restoring: bool) -> LeaseFacts {
     let others = holdfast_health::placement::Orders {
         is_restoring,
         ..holdfast_health::placement::Orders::default()

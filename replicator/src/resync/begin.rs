@@ -27,7 +27,7 @@ pub fn begin_receiving<D: Disk, M: Meta>(
     let recorded = recorded_history(&disk)?;
     let history = history(&meta).or_else(|error| meta.corruption().map(|_| recorded).ok_or(error))?;
     let is_divergent = Trust::load(&disk, history, own)?.divergent.node == Some(own);
-    Target::begin_keeping(
+    Target::begin(
         disk,
         meta,
         identity,

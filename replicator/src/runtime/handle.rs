@@ -280,17 +280,10 @@ impl Handle {
     }
 
     /// Gives the active role to the named standby, or to the one that `holdfast_health::placement::place` prefers, and
-    /// returns the new active node's name.
-    pub async fn switch_over(&self, to: Option<String>) -> Result<String, SwitchoverError> {
+    /// returns the new active node's name. With `is_forced`, that standby may have a worse grade than this node.
+    pub async fn switch_over(&self, to: Option<String>, is_forced: bool) -> Result<String, SwitchoverError> {
         let (done, outcome) = channel::one();
-        self.send(Command::Switchover { to, done });
-        outcome.await.unwrap_or(Err(SwitchoverError::Stopping))
-    }
-
-    /// Like `switch_over`, but accepts a standby with a worse grade than this node's.
-    pub async fn force_switchover(&self, to: Option<String>) -> Result<String, SwitchoverError> {
-        let (done, outcome) = channel::one();
-        self.send(Command::ForcedSwitchover { to, done });
+        self.send(Command::Switchover { to, is_forced, done });
         outcome.await.unwrap_or(Err(SwitchoverError::Stopping))
     }
 

@@ -5,7 +5,9 @@ use crate::error::ReplicaError;
 use crate::node::lineage_files::{never_rejoins, recorded_history};
 use crate::node::view::View;
 use crate::resync::begin::begin_receiving;
-use crate::resync::{EndStep, Ending, OldState, ResyncError, Room, Session, Source, finish};
+use crate::resync::{
+    Basis, COMMITTED_WITHIN, EndStep, Ending, OldState, ResyncError, Room, Session, Source, end_mark, finish,
+};
 use crate::runtime::handle::Handle;
 use crate::runtime::own_store;
 use crate::runtime::start::Options;
@@ -13,27 +15,18 @@ use holdfast_storage::disk::Disk as _;
 use holdfast_storage::disk::lock::StoreLock;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::integrity::repair::Since;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::open::recover::was_begun;
-use holdfast_storage::resync::{Joint, Target, is_copying};
+use holdfast_storage::resync::{GivenUp, Joint, Target, is_copying};
 use holdfast_storage::store::identity::{Identity, hex};
 use holdfast_system::clock::boottime_ms;
 use rand::RngExt as _;
-
-use crate::resync::{Basis, COMMITTED_WITHIN, end_mark};
-use holdfast_storage::resync::GivenUp;
 
 impl Handle {
     /// Returns true if the store's checksums certainly match its files, because redo has repeated whatever a crash
     /// interrupted and nothing has failed since. Call it after `Replica::stop`.
     pub fn is_sound(&self) -> bool {
         self.shared.is_intact_after_stop(&self.view.latest())
-    }
-
-    /// Returns true if redo is over: every entry that may have been applied before this start was applied again.
-    pub fn is_redone(&self) -> bool {
-        self.shared.is_redone()
     }
 
     /// Describes the store that a resync of this node would replace.
@@ -48,11 +41,6 @@ impl Handle {
     /// Calls `decide` with this replica as it is now.
     pub fn as_source<T>(&self, decide: impl FnOnce(&Source<'_, RealDisk, Rocks>) -> T) -> T {
         decide(&self.source(&self.view.latest()))
-    }
-
-    /// True if that peer cannot catch up from the log.
-    pub fn needs_copy(&self, view: &View, node: u64) -> bool {
-        self.source(view).needs_resync(NodeId(node))
     }
 
     /// Keeps the log a while longer for a receiver. Call it at each of that receiver's requests.
@@ -81,13 +69,6 @@ impl Handle {
                 }
             }
         }
-    }
-}
-
-/// The names and signatures that earlier releases have for these calls.
-impl Handle {
-    pub fn torn(&self, basis: &Basis) -> Since {
-        self.as_source(|source| source.torn(basis))
     }
 }
 

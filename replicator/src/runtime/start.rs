@@ -4,6 +4,7 @@ use super::clock;
 use super::driver::{self, RealStopped};
 use super::handle::Handle;
 use super::net::reach::{Reach, Reachable};
+use super::net::retired::RetiredKeys;
 use super::net::tls::Tls;
 use super::net::{self, Local};
 use super::register_file;
@@ -135,7 +136,6 @@ impl Options {
 /// A running replica.
 pub struct Replica {
     pub handle: Handle,
-    pub store_id: String,
     /// Tells the network layer about new addresses and certificates.
     pub reach: watch::Sender<Arc<Reach>>,
     driver: JoinHandle<RealStopped>,
@@ -150,7 +150,7 @@ impl Replica {
     pub fn start(options: &Options) -> Result<Self, ReplicaError> {
         // Opening the store removes its clean-stop mark, and a failure after that would look like a crash at the next
         // start. The steps that can fail without an open store therefore come first.
-        let tls = Tls::load(&options.ca, &options.cert, &options.key)?;
+        let tls = Tls::load(&options.ca, &options.cert, &options.key, RetiredKeys::default())?;
         let store_lock = own_store::lock(options)?;
         let listener = bind(options.own().1)?;
         // This only checks that the file is readable. `Node::start` reads it again.
@@ -211,7 +211,6 @@ impl Replica {
         };
         Ok(Self {
             driver: driver::spawn(setup, local, listener)?,
-            store_id: shared.store_id.clone(),
             handle: Handle::new(to_driver, node, shared, Watch::new(view_receiver)),
             reach,
             threads,

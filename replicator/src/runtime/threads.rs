@@ -167,7 +167,7 @@ fn run_apply(mut worker: ApplyWorker<RealDisk, Rocks>, queue: &Receiver<ApplyWor
             worker.push(work);
         }
         let mut pace = ApplyPace::new();
-        let next = match worker.step_paced(&mut |report| drop(reports.send(report)), &mut || pace.rest_if_due()) {
+        let next = match worker.step(&mut |report| drop(reports.send(report)), &mut || pace.rest_if_due()) {
             ApplyProgress::Worked => continue,
             ApplyProgress::Idle => queue.recv().map_err(RecvTimeoutError::from),
             ApplyProgress::NoSpace => queue.recv_timeout(POLL_EVERY),

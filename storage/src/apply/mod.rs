@@ -116,7 +116,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     /// After an error, nothing more may be applied. The caller halts the node, which then only reports its status.
     pub fn apply(&mut self, entries: &[Committed]) -> Result<Vec<Part>, StoreError> {
         let mut parts = Vec::new();
-        self.apply_answering(entries, |part| parts.push(part))?;
+        self.apply_paced(entries, |part| parts.push(part), &mut || {})?;
         Ok(parts)
     }
 
@@ -134,13 +134,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(())
     }
 
-    /// Works like `apply`, but passes each answer to `answer` as soon as it is known.
-    pub fn apply_answering(&mut self, entries: &[Committed], answer: impl FnMut(Part)) -> Result<(), StoreError> {
-        self.apply_paced(entries, answer, &mut || {})
-    }
-
-    /// Works like `apply_answering`, but calls `pause` between small pieces of work, unless a reader waits for the
-    /// batch.
+    /// Works like `apply`, but passes each answer to `answer` as soon as it is known. It calls `pause` between small
+    /// pieces of work, unless a reader waits for the batch.
     pub fn apply_paced(
         &mut self,
         entries: &[Committed],

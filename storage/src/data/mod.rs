@@ -173,13 +173,7 @@ impl<D: Disk> DataFiles<D> {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let file = self
                     .disk
-                    .open(
-                        &path,
-                        OpenHow {
-                            create: true,
-                            direct: false,
-                        },
-                    )
+                    .open(&path, OpenHow::CREATE)
                     .map_err(StoreError::disk("making", &path))?;
                 self.dirty().directories.insert(directory_number(ino));
                 file
@@ -205,13 +199,7 @@ impl<D: Disk> DataFiles<D> {
     /// size.
     pub fn read_from_disk(&self, ino: Ino, buffer: &mut [u8], offset: u64) -> Result<(), StoreError> {
         let path = path(ino);
-        let got = match self.disk.open(
-            &path,
-            OpenHow {
-                create: false,
-                direct: true,
-            },
-        ) {
+        let got = match self.disk.open(&path, OpenHow::DIRECT) {
             Ok(file) => file
                 .read_at(buffer, offset)
                 .map_err(StoreError::disk("reading", &path))?,
@@ -429,11 +417,10 @@ impl<D: Disk> DataFiles<D> {
     pub(crate) fn write_through(&self, ino: Ino, block: &AlignedBuf, offset: u64) -> Result<(), StoreError> {
         self.before_change(ino, blocks(offset, block.len() as u64))?;
         let (path, is_new) = (path(ino), self.file(ino)?.is_none());
-        let how = OpenHow {
-            create: true,
-            direct: true,
-        };
-        let written = self.disk.open(&path, how).and_then(|file| file.write_at(block, offset));
+        let written = self
+            .disk
+            .open(&path, OpenHow::CREATE_DIRECT)
+            .and_then(|file| file.write_at(block, offset));
         if is_new {
             self.dirty().directories.insert(directory_number(ino));
         }
@@ -442,11 +429,7 @@ impl<D: Disk> DataFiles<D> {
 
     pub(crate) fn sync_through(&self, ino: Ino) -> Result<(), StoreError> {
         let path = path(ino);
-        let how = OpenHow {
-            create: false,
-            direct: true,
-        };
-        match self.disk.open(&path, how) {
+        match self.disk.open(&path, OpenHow::DIRECT) {
             Ok(file) => file.sync_data().map_err(|error| {
                 // The failure may have dropped what was written to this file through the page cache.
                 self.failed

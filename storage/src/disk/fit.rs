@@ -104,11 +104,9 @@ pub fn refuse_limits(store: &Path, log_files: u64) -> Result<(), StoreError> {
 }
 
 fn probe<D: Disk>(disk: &D, directory: &Path) -> Result<(), StoreError> {
-    let how = OpenHow {
-        create: true,
-        direct: false,
-    };
-    let file = disk.open(PROBE, how).map_err(StoreError::disk("making", PROBE))?;
+    let file = disk
+        .open(PROBE, OpenHow::CREATE)
+        .map_err(StoreError::disk("making", PROBE))?;
     let unfit = |what: &str| {
         let why = format!("its file system cannot {what}; {ADVICE}");
         move |source: io::Error| StoreError::Identity {
@@ -119,10 +117,7 @@ fn probe<D: Disk>(disk: &D, directory: &Path) -> Result<(), StoreError> {
     // Every replica must be able to hold the largest file that any replica accepts.
     file.set_len(MAX_FILE).map_err(unfit("hold files of 16 TiB"))?;
     file.punch(0, BLOCK).map_err(unfit("punch holes in files"))?;
-    let direct = OpenHow {
-        create: false,
-        direct: true,
-    };
+    let direct = OpenHow::DIRECT;
     let around = disk.open(PROBE, direct).map(drop);
     around.map_err(unfit("bypass the page cache (O_DIRECT)"))
 }

@@ -30,6 +30,14 @@ pub struct OpenHow {
 }
 
 impl OpenHow {
+    pub const CREATE: Self = Self {
+        create: true,
+        direct: false,
+    };
+    pub const CREATE_DIRECT: Self = Self {
+        create: true,
+        direct: true,
+    };
     /// Opens an existing file for direct I/O.
     pub const DIRECT: Self = Self {
         create: false,
@@ -85,8 +93,6 @@ impl Space {
 
 pub trait Disk: Clone + Send + Sync + 'static {
     type File: DiskFile;
-    /// Unused. It remains for implementations that were written against an earlier release.
-    const MANY_AT_ONCE: bool = false;
 
     fn open(&self, path: &str, how: OpenHow) -> Result<Self::File>;
     /// Returns the disk space that a file uses, in bytes, or 0 if the file does not exist. The default implementation

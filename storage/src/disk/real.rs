@@ -71,7 +71,6 @@ impl RealDisk {
 
 impl Disk for RealDisk {
     type File = RealFile;
-    const MANY_AT_ONCE: bool = true;
 
     fn run(
         &self,

@@ -62,11 +62,7 @@ fn of_a_store() -> Identity {
 
 /// Creates a file with these bytes.
 pub(crate) fn put(disk: &SimDisk, path: &str, bytes: &[u8]) {
-    let how = OpenHow {
-        create: true,
-        direct: false,
-    };
-    let file = disk.open(path, how).expect("the folder is there");
+    let file = disk.open(path, OpenHow::CREATE).expect("the folder is there");
     file.write_at(bytes, 0).expect("the simulated disk has room");
 }
 
@@ -112,16 +108,3 @@ impl<'a> Input<'a> {
 #[cfg(test)]
 #[path = "../../../tests/fuzz/src/kept.rs"]
 mod kept;
-
-#[cfg(test)]
-#[test]
-fn every_kept_input_is_decoded_or_refused() {
-    kept::run(&TARGETS, &seeds());
-}
-
-#[cfg(test)]
-#[test]
-#[ignore = "writes tests/fuzz/corpus: for a format that has changed"]
-fn real_encodings_are_written() {
-    kept::write(&seeds());
-}

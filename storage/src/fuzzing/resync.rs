@@ -44,7 +44,8 @@ fn answer(wanted: &Wanted, input: &mut Input<'_>) -> Blocks {
 pub fn copy(data: &[u8]) {
     let disk = SimDisk::new();
     open::format_as(&disk, &of_a_store(), SMALL).expect("formats");
-    let mut target = Target::begin(disk, SimMeta::new(), &of_a_store(), true, &mut |_, _| {}).expect("an empty store");
+    let mut target =
+        Target::begin(disk, SimMeta::new(), &of_a_store(), true, None, 0, &mut |_, _| {}).expect("an empty store");
     let mut input = Input(data);
     // Run only a few rounds, because each may request hundreds of blocks.
     for _ in 0..4 {

@@ -54,13 +54,7 @@ pub(super) fn zeros(geometry: Geometry) -> AlignedBuf {
 }
 
 pub(super) fn zero_segment<D: Disk>(disk: &D, path: &str, len: u64, zeros: &[u8]) -> io::Result<()> {
-    let file = disk.open(
-        path,
-        OpenHow {
-            create: true,
-            direct: true,
-        },
-    )?;
+    let file = disk.open(path, OpenHow::CREATE_DIRECT)?;
     file.set_len(len)?;
     // Preallocate the file, so that it is contiguous on disk where possible.
     file.reserve(0, len)?;
@@ -133,13 +127,7 @@ fn remove_others<D: Disk>(disk: &D, names: &[String], geometry: Geometry) -> Res
 /// Replaces `log/format` atomically. A crash before the rename is durable leaves the previous file. If there was none,
 /// the log does not exist yet and is created again.
 pub(super) fn describe<D: Disk>(disk: &D, geometry: Geometry, log_id: Hash) -> io::Result<()> {
-    let file = disk.open(
-        NEW_DESCRIPTION,
-        OpenHow {
-            create: true,
-            direct: false,
-        },
-    )?;
+    let file = disk.open(NEW_DESCRIPTION, OpenHow::CREATE)?;
     file.write_synced(&format::encode_description(log_id, geometry), 0)?;
     disk.rename(NEW_DESCRIPTION, DESCRIPTION)?;
     disk.sync_dir(DIRECTORY)

@@ -80,7 +80,7 @@ fn header(bytes: &[u8]) {
 /// contents.
 pub fn log(data: &[u8]) {
     let disk = SimDisk::new();
-    Log::format_as(disk.clone(), SMALL, ID).expect("formats");
+    Log::format(disk.clone(), SMALL, ID).expect("formats");
     let mut input = Input(data);
     // The log continues from the segment numbers that it finds, so they must stay well below `NUMBER_MAX`.
     let first = match input.u8() {
@@ -274,7 +274,7 @@ pub(crate) fn seeds() -> Vec<(&'static str, Vec<u8>)> {
 fn the_seed_of_a_log_is_one_that_opens() {
     let (_, seed) = seeds().pop().expect("the last is the log");
     let disk = SimDisk::new();
-    Log::format_as(disk.clone(), SMALL, ID).expect("formats");
+    Log::format(disk.clone(), SMALL, ID).expect("formats");
     let mut input = Input(&seed[3..]);
     for at in 0..2 {
         disk.rename(&super::segments::free_path(at), &segment_path(u64::from(at) + 1))

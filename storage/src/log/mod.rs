@@ -80,17 +80,11 @@ pub struct HardState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Synced {
     index: LogIndex,
-    term: Option<Term>,
 }
 
 impl Synced {
     pub fn index(&self) -> LogIndex {
         self.index
-    }
-
-    /// Returns the term of the entry at `index`, or `None` if the log has no entries yet and was not given that term.
-    pub fn term(&self) -> Option<Term> {
-        self.term
     }
 }
 

@@ -37,15 +37,9 @@ pub struct Log<D: Disk> {
 }
 
 impl<D: Disk> Log<D> {
-    /// Creates an empty log of about `total_bytes`. This takes as long as writing that many zeros, and logs its
-    /// progress.
-    pub fn format(disk: D, total_bytes: u64, log_id: Hash) -> Result<(), LogError> {
-        Self::format_as(disk, Geometry::of_total(total_bytes), log_id)
-    }
-
-    /// Works like `format`, with the number and size of the segments chosen by the caller.
+    /// Creates an empty log. This takes as long as writing its size in zeros, and logs its progress.
     #[expect(clippy::needless_pass_by_value, reason = "a disk is a handle, passed as everywhere")]
-    pub fn format_as(disk: D, geometry: Geometry, log_id: Hash) -> Result<(), LogError> {
+    pub fn format(disk: D, geometry: Geometry, log_id: Hash) -> Result<(), LogError> {
         create::create(&disk, geometry, log_id)
     }
 
@@ -160,12 +154,8 @@ impl<D: Disk> Log<D> {
             }
             rest = &rest[written?..];
         }
-        let held = self.shared.read();
-        let index = held.index.last();
-        Ok(Synced {
-            index,
-            term: held.index.term(index),
-        })
+        let index = self.shared.read().index.last();
+        Ok(Synced { index })
     }
 
     /// Writes as many of the entries as fit into one batch, and returns their number.

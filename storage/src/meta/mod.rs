@@ -50,22 +50,13 @@ pub trait Meta: Send + Sync + 'static {
     }
     /// Stores a copy of the current state next to the database, which must have none yet. A crash leaves the whole copy
     /// or none.
-    fn save_copy(&self) -> Result<(), StoreError> {
-        Err(StoreError::disk("copying", "meta")(
-            std::io::ErrorKind::Unsupported.into(),
-        ))
-    }
+    fn save_copy(&self) -> Result<(), StoreError>;
     /// Returns a read-only handle to that copy, if there is one.
     fn open_copy(&self) -> Result<Option<Self>, StoreError>
     where
-        Self: Sized,
-    {
-        Ok(None)
-    }
+        Self: Sized;
     /// Removes that copy, if there is one. This works through the database's handle and through the copy's.
-    fn remove_copy(&self) -> Result<(), StoreError> {
-        Ok(())
-    }
+    fn remove_copy(&self) -> Result<(), StoreError>;
 }
 
 /// The index of the last entry that the metadata database holds. It may be ahead of the checkpoint.

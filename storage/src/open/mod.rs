@@ -61,7 +61,7 @@ pub fn format_as<D: Disk>(disk: &D, identity: &Identity, log: Geometry) -> Resul
     DataFiles::format(disk)?;
     // An interrupted format may have created a log with another id. That log never held data, so discard it.
     remove(disk, log::DESCRIPTION)?;
-    Log::format_as(disk.clone(), log, identity.store)?;
+    Log::format(disk.clone(), log, identity.store)?;
     checkpoint::publish(disk, LogIndex::ZERO)?;
     mark_clean(disk, LogIndex::ZERO)?;
     identity.write(disk)

@@ -5,7 +5,7 @@
 pub use crate::log::last_change::last_change;
 
 use crate::apply::{Applier, Redo};
-use crate::disk::{Disk, DiskFile, OpenHow, state_file};
+use crate::disk::{Disk, state_file};
 use crate::error::StoreError;
 use crate::integrity::repair::{Key, Since};
 use crate::log::{HardState, Log};
@@ -17,7 +17,6 @@ use crate::store::identity::{Identity, hex, unhex};
 use crate::store::{checkpoint, kept};
 use crate::types::{LogIndex, Term};
 use bytes::Bytes;
-use std::io::ErrorKind;
 use std::sync::Arc;
 
 /// The recovery mark. This file exists while the recovered replica waits for the first of its new peers.
@@ -35,7 +34,7 @@ const ELSEWHERE: &str = "data-elsewhere";
 const PEERS: &str = "peers";
 
 pub fn is_recovering<D: Disk>(disk: &D) -> Result<bool, StoreError> {
-    is_there(disk, MARK)
+    state_file::exists(disk, MARK)
 }
 
 /// Facts about a store before its forced recovery. They are stored in the recovery mark.
@@ -88,20 +87,12 @@ fn mark<D: Disk>(disk: &D, replaced: Replaced) -> Result<(), StoreError> {
 /// Returns true if a recovery was interrupted while it applied the log. The store may then contain uncommitted changes,
 /// which a cluster member would wrongly treat as committed.
 pub fn was_begun<D: Disk>(disk: &D) -> Result<bool, StoreError> {
-    is_there(disk, BEGUN)
+    state_file::exists(disk, BEGUN)
 }
 
 /// Keeps the daemon from using the store until a recovery has finished.
 pub(super) fn begin<D: Disk>(disk: &D) -> Result<(), StoreError> {
     write(disk, BEGUN, "\n")
-}
-
-fn is_there<D: Disk>(disk: &D, path: &str) -> Result<bool, StoreError> {
-    match disk.open(path, OpenHow::default()) {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(StoreError::disk("opening", path)(error)),
-    }
 }
 
 /// Removes the recovery mark. Call this when a quorum works with the recovered store.
@@ -217,18 +208,7 @@ fn read_rest<D: Disk>(disk: &D) -> Result<Option<Rest>, StoreError> {
 
 /// Writes a file atomically and durably, by renaming a temporary file.
 fn write<D: Disk>(disk: &D, path: &str, text: &str) -> Result<(), StoreError> {
-    let how = OpenHow {
-        create: true,
-        direct: false,
-    };
-    let file = disk.open(NEW, how).map_err(StoreError::disk("making", NEW))?;
-    file.set_len(0).map_err(StoreError::disk("emptying", NEW))?;
-    file.write_at(text.as_bytes(), 0)
-        .map_err(StoreError::disk("writing", NEW))?;
-    file.sync_data().map_err(StoreError::disk("syncing", NEW))?;
-    disk.rename(NEW, path).map_err(StoreError::disk("renaming", NEW))?;
-    disk.sync_dir("")
-        .map_err(StoreError::disk("syncing", "the store directory"))
+    state_file::replace(disk, path, NEW, text)
 }
 
 /// Runs a forced recovery: applies the whole log and starts a new history, which is derived from `epoch`. Returns the

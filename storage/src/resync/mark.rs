@@ -1,13 +1,11 @@
 //! The `copying` file. It marks a store whose resync is unfinished, and holds the Raft state that must survive the
 //! resync.
 
-use crate::disk::{Disk, DiskFile, OpenHow};
+use crate::disk::{Disk, DiskFile, OpenHow, state_file};
 use crate::error::StoreError;
 use crate::types::{LogIndex, Term};
-use std::io::ErrorKind;
 
 const FILE: &str = "copying";
-const NEW: &str = "copying.new";
 
 /// The contents of the `copying` file, which preserve what the store no longer shows once a resync has begun.
 ///
@@ -57,11 +55,7 @@ pub struct GivenUp {
 
 /// Returns true if the store's last resync is unfinished. Only another resync may open such a store.
 pub fn is_copying<D: Disk>(disk: &D) -> Result<bool, StoreError> {
-    match disk.open(FILE, OpenHow::default()) {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(StoreError::disk("opening", FILE)(error)),
-    }
+    state_file::exists(disk, FILE)
 }
 
 pub(crate) fn read<D: Disk>(disk: &D) -> Result<Voted, StoreError> {
@@ -98,28 +92,17 @@ pub(crate) fn read<D: Disk>(disk: &D) -> Result<Voted, StoreError> {
 
 /// Writes the file atomically, by renaming a temporary file.
 pub(crate) fn write<D: Disk>(disk: &D, voted: &Voted) -> Result<(), StoreError> {
-    let how = OpenHow {
-        create: true,
-        direct: false,
-    };
-    let file = disk.open(NEW, how).map_err(StoreError::disk("making", NEW))?;
-    file.set_len(0).map_err(StoreError::disk("emptying", NEW))?;
     let history = voted.history.map_or_else(String::new, |history| format!(" {history}"));
     let given_up = match &voted.given_up {
         GivenUp { store, .. } if store.is_empty() => String::new(),
         GivenUp { store, last } => format!(" {store} {} {} {}", last.0, last.1, voted.reached),
     };
     let text = format!("{} {}{history}{given_up}\n", voted.term, voted.vote);
-    file.write_at(text.as_bytes(), 0)
-        .map_err(StoreError::disk("writing", NEW))?;
-    file.sync_data().map_err(StoreError::disk("syncing", NEW))?;
-    disk.rename(NEW, FILE).map_err(StoreError::disk("renaming", NEW))?;
-    disk.sync_dir("")
-        .map_err(StoreError::disk("syncing", "the store directory"))
+    state_file::write_plain(disk, FILE, &text)
 }
 
 pub(crate) fn remove<D: Disk>(disk: &D) -> Result<(), StoreError> {
-    crate::disk::state_file::remove(disk, FILE)
+    state_file::remove(disk, FILE)
 }
 
 #[cfg(test)]

@@ -38,11 +38,9 @@ pub(super) fn checksums<D: Disk, M: Meta>(
         let path = data::path(ino);
         // Use direct I/O. After a failed sync, the page cache may hold data that is marked clean but is not on the
         // disk.
-        let how = OpenHow {
-            create: false,
-            direct: true,
-        };
-        let file = disk.open(&path, how).map_err(StoreError::disk("opening", &path))?;
+        let file = disk
+            .open(&path, OpenHow::DIRECT)
+            .map_err(StoreError::disk("opening", &path))?;
         of_file(disk, &Arc::new(file), ino, meta)?;
         if sums::next(meta, ino, 0)?.is_none() {
             empty.insert(ino);

@@ -77,26 +77,12 @@ impl<D: Disk, M: Meta> Target<D, M> {
     /// `sound` is true if the checksums are known to match the data files, because everything applied was checkpointed.
     /// If it is false, or if an earlier resync is unfinished, the checksums are recomputed by reading all files. `told`
     /// then receives the number of files read so far, and their total.
-    pub fn begin(
-        disk: D,
-        meta: M,
-        identity: &Identity,
-        sound: bool,
-        told: &mut dyn FnMut(u64, u64),
-    ) -> Result<Self, StoreError> {
-        Self::begin_keeping(disk, meta, identity, sound, None, 0, told)
-    }
-
-    /// Returns the record of the state that this resync keeps, if it keeps one.
-    pub fn kept_record(&self) -> Option<KeptRecord> {
-        self.kept.as_ref()?.record()
-    }
-
-    /// Works like `begin`. With a `reserve`, the store's current state is kept. A state that an earlier attempt has kept
-    /// is maintained in any case.
+    ///
+    /// With a `reserve`, the store's current state is kept. A state that an earlier attempt has kept is maintained in
+    /// any case.
     ///
     /// A corrupt metadata database is replaced. `recorded_history` is the store's history if that database has lost it.
-    pub fn begin_keeping(
+    pub fn begin(
         disk: D,
         meta: M,
         identity: &Identity,
@@ -144,6 +130,11 @@ impl<D: Disk, M: Meta> Target<D, M> {
             source_ancestry: Ancestry::default(),
             source_hashes: Vec::new(),
         })
+    }
+
+    /// Returns the record of the state that this resync keeps, if it keeps one.
+    pub fn kept_record(&self) -> Option<KeptRecord> {
+        self.kept.as_ref()?.record()
     }
 
     /// Returns the history that this store had before the resync; see `resync::history`.

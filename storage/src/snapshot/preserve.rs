@@ -196,11 +196,7 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
     fn copy_blocks(&self, ino: Ino, first: u64, lost: Mask) -> Result<u64, StoreError> {
         let bytes = u64::from(lost.count_ones()) * BLOCK;
         let path = self.overwritten_path(ino);
-        let how = OpenHow {
-            create: true,
-            direct: false,
-        };
-        let copy = self.store.data.disk().open(&path, how);
+        let copy = self.store.data.disk().open(&path, OpenHow::CREATE);
         let copy = copy.map_err(StoreError::disk("creating", &path))?;
         for run in sums::runs(lost) {
             let offset = (first + run.start) * BLOCK;

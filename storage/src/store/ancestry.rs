@@ -366,10 +366,6 @@ impl<D: Disk, M: Meta> Store<D, M> {
             ..span
         })
     }
-
-    pub fn ancestry_contradicts(&self, theirs: &Span) -> bool {
-        self.awaited_spans().iter().any(|own| own.contradicts(theirs)) || self.lock_ancestry().contradicts(theirs)
-    }
 }
 
 /// Returns the fingerprint of an encoded entry. An empty entry does not decode, and gives 0.
@@ -437,7 +433,7 @@ mod tests {
     }
 
     fn log_of(disk: &SimDisk, values: &[(u64, u8)]) -> Log<SimDisk> {
-        Log::format_as(
+        Log::format(
             disk.clone(),
             Geometry {
                 segment_bytes: 512 << 10,

@@ -6,6 +6,7 @@
 
 use crate::data;
 use crate::disk::aligned::AlignedBuf;
+use crate::disk::state_file::open_existing;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
 use crate::log::bypass::retained;
@@ -13,7 +14,6 @@ use crate::meta::Meta;
 use crate::store::Store;
 use crate::types::{LogIndex, NUMBER_MAX};
 use std::cell::Cell;
-use std::io::ErrorKind;
 
 const SLOTS: [&str; 2] = ["checkpoint.a", "checkpoint.b"];
 const MAGIC: &[u8; 8] = b"hf-chkpt";
@@ -51,13 +51,8 @@ impl Slot {
 /// Reads a slot with direct I/O. After a failed sync, the page cache may show a checkpoint that never reaches the disk.
 /// Trusting it would let the log overwrite entries that redo still needs.
 fn read_slot<D: Disk>(disk: &D, path: &str) -> Result<Option<Slot>, StoreError> {
-    let how = OpenHow {
-        create: false,
-        direct: true,
-    };
-    let file = match disk.open(path, how) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        file => file.map_err(StoreError::disk("opening", path))?,
+    let Some(file) = open_existing(disk, path, OpenHow::DIRECT)? else {
+        return Ok(None);
     };
     let mut block = AlignedBuf::zeroed(LEN);
     file.read_at(&mut block, 0).map_err(StoreError::disk("reading", path))?;
@@ -115,11 +110,9 @@ pub(crate) fn publish<D: Disk>(disk: &D, index: LogIndex) -> Result<(), StoreErr
         None => (0, 1),
     };
     let path = SLOTS[number];
-    let how = OpenHow {
-        create: true,
-        direct: true,
-    };
-    let file = disk.open(path, how).map_err(StoreError::disk("opening", path))?;
+    let file = disk
+        .open(path, OpenHow::CREATE_DIRECT)
+        .map_err(StoreError::disk("opening", path))?;
     // Write a whole block, because a partial write to an unreadable block fails.
     let mut block = AlignedBuf::zeroed(LEN);
     block[..LEN].copy_from_slice(&Slot { sequence, index }.encode());

@@ -1,14 +1,12 @@
 //! The `identity` file, which names the store's format, cluster, node and id. A store of another cluster or node, or of
 //! an unsupported format, is refused before anything else in it is read or written.
 
-use crate::disk::{Disk, DiskFile, OpenHow};
+use crate::disk::{Disk, state_file};
 use crate::error::StoreError;
 use crate::types::LogIndex;
 use parking_lot::Mutex;
-use std::io::ErrorKind;
 
 const FILE: &str = "identity";
-const NEW: &str = "identity.new";
 /// The newest lasting store format. The number covers everything in the store's directory.
 pub const FORMAT: u32 = 3;
 /// The format of a store while it has a kept state, which an older release would destroy without noticing. The store
@@ -198,14 +196,10 @@ impl Identity {
     }
 
     fn text<D: Disk>(disk: &D) -> Result<Option<String>, StoreError> {
-        let file = match disk.open(FILE, OpenHow::default()) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            file => file.map_err(StoreError::disk("opening", FILE))?,
+        let Some(text) = state_file::read_start(disk, FILE, 4096)? else {
+            return Ok(None);
         };
-        let mut text = vec![0; 4096];
-        let len = file.read_at(&mut text, 0).map_err(StoreError::disk("reading", FILE))?;
         let refused = |why| StoreError::Identity { path: FILE.into(), why };
-        text.truncate(len);
         let text = String::from_utf8(text).map_err(|_| refused("the file is corrupt (it is not text)".into()))?;
         Ok(Some(text))
     }
@@ -223,22 +217,7 @@ impl Identity {
     }
 
     fn write_as<D: Disk>(&self, disk: &D, format: Format) -> Result<(), StoreError> {
-        let file = disk
-            .open(
-                NEW,
-                OpenHow {
-                    create: true,
-                    direct: false,
-                },
-            )
-            .map_err(StoreError::disk("making", NEW))?;
-        file.set_len(0).map_err(StoreError::disk("emptying", NEW))?;
-        file.write_at(self.encode_as(format).as_bytes(), 0)
-            .map_err(StoreError::disk("writing", NEW))?;
-        file.sync_data().map_err(StoreError::disk("syncing", NEW))?;
-        disk.rename(NEW, FILE).map_err(StoreError::disk("renaming", NEW))?;
-        disk.sync_dir("")
-            .map_err(StoreError::disk("syncing", "the store directory"))
+        state_file::write_plain(disk, FILE, &self.encode_as(format))
     }
 
     /// Fails if the store belongs to another cluster or another node.

@@ -187,11 +187,6 @@ impl<D: Disk, M: Meta> Store<D, M> {
         }
     }
 
-    /// The name that earlier releases use for `Unverified::blocks`.
-    pub fn doubted(&self) -> Vec<(Ino, u64)> {
-        self.unverified.blocks()
-    }
-
     /// Returns the value of a key, including all sequenced changes. A key that is not in the overlay is read from the
     /// metadata database and cached in the overlay.
     pub fn value(&self, key: &Key) -> Result<Option<Bytes>, StoreError> {

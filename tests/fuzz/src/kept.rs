@@ -1,5 +1,7 @@
-//! Replays the saved fuzzing corpus in ordinary tests. Each crate with fuzz targets includes this file as a module.
+//! Replays the saved fuzzing corpus in ordinary tests. Each crate with fuzz targets includes this file as a module,
+//! below the one that has its `TARGETS` and `seeds`.
 
+use super::{TARGETS, seeds};
 use std::path::Path;
 
 /// Finds the corpus from the package's directory, in which tests run. A path fixed at compile time would name the wrong
@@ -13,12 +15,14 @@ fn corpus() -> &'static Path {
 }
 
 /// The name of a fuzz target and the function that takes its input.
-type Named<'a> = (&'a str, fn(&[u8]));
+pub(super) type Named<'a> = (&'a str, fn(&[u8]));
 
 /// Runs each target on its `seeds`, which are valid encodings, on an empty input, and on every file in
 /// `tests/fuzz/corpus/TARGET`.
-pub(crate) fn run(targets: &[Named<'_>], seeds: &[(&str, Vec<u8>)]) {
-    for (target, bytes) in seeds {
+#[test]
+fn every_kept_input_is_taken_or_refused() {
+    let targets: &[Named<'_>] = &TARGETS;
+    for (target, bytes) in &seeds() {
         let (_, take) = targets
             .iter()
             .find(|(name, _)| name == target)
@@ -42,9 +46,10 @@ pub(crate) fn run(targets: &[Named<'_>], seeds: &[(&str, Vec<u8>)]) {
     }
 }
 
-/// Writes the valid encodings into the corpus. Use this after a format has changed.
-pub(crate) fn write(seeds: &[(&str, Vec<u8>)]) {
-    for (number, (target, bytes)) in seeds.iter().enumerate() {
+#[test]
+#[ignore = "writes tests/fuzz/corpus: for a format that has changed"]
+fn real_encodings_are_written() {
+    for (number, (target, bytes)) in seeds().iter().enumerate() {
         let directory = corpus().join(target);
         std::fs::create_dir_all(&directory).expect("the corpus can be written");
         std::fs::write(directory.join(format!("real-{number:02}")), bytes).expect("the corpus can be written");

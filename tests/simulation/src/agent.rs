@@ -175,7 +175,6 @@ impl Agent {
                 let most = match verb {
                     Verb::Start
                     | Verb::Revive
-                    | Verb::RestartBroken
                     | Verb::RestartService(_)
                     | Verb::RestartServiceGracefully(_)
                     | Verb::Stop => 400_000,
@@ -191,11 +190,7 @@ impl Agent {
     pub fn unit_done(&mut self, unit: usize, job: u64, verb: Verb, around: &mut Around<'_>) {
         let outcome = match verb {
             Verb::Start if around.pbx_is_broken => Outcome::StartFailed("it is broken".to_owned()),
-            Verb::Start
-            | Verb::Revive
-            | Verb::RestartBroken
-            | Verb::RestartService(_)
-            | Verb::RestartServiceGracefully(_) => {
+            Verb::Start | Verb::Revive | Verb::RestartService(_) | Verb::RestartServiceGracefully(_) => {
                 self.running = true;
                 Outcome::Started
             }

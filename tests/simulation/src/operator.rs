@@ -63,7 +63,15 @@ impl World {
         );
         if dice.chance(150) {
             let (to, done) = (dice.chance(500).then(|| format!("n{id}")), Box::new(drop));
-            self.daemon(self.active_or(id), Command::ForcedSwitchover { to, done }.into());
+            self.daemon(
+                self.active_or(id),
+                Command::Switchover {
+                    to,
+                    is_forced: true,
+                    done,
+                }
+                .into(),
+            );
         } else if self.machines[id as usize - 1].replica().is_some() {
             self.tell(&format!("n{id} sets the order {key} to {on}"));
             self.give(id, key, on);

@@ -331,6 +331,7 @@ impl World {
 
     pub(super) fn with_orders(&self, id: u64, facts: LeaseFacts) -> LeaseFacts {
         let state = self.register(id);
+        let is_restoring = false;
         register::with_orders(
             LeaseFacts {
                 node: format!("n{id}"),
@@ -338,6 +339,7 @@ impl World {
                 ..facts
             },
             &state.copy,
+            is_restoring,
         )
     }
 }

@@ -267,7 +267,15 @@ impl World {
 
     pub(super) fn switch_over(&mut self, id: u64, to: Option<u64>) {
         let (to, done) = (to.map(|to| format!("n{to}")), Box::new(drop));
-        self.daemon(id, Command::Switchover { to, done }.into());
+        self.daemon(
+            id,
+            Command::Switchover {
+                to,
+                is_forced: false,
+                done,
+            }
+            .into(),
+        );
     }
 
     pub(super) fn struck(&mut self, kind: Kind) {

@@ -411,10 +411,6 @@ impl UnitTracker {
             }
             Outcome::Checked(check) => Some(check),
             Outcome::Seen(seen) => Some(seen.into()),
-            Outcome::Services { seen, services } => Some(Check {
-                services,
-                ..seen.into()
-            }),
             _ => None,
         }
     }

@@ -31,8 +31,6 @@ pub enum Verb {
     /// Kills a unit that is dead, is hung or must not hang up its calls, then runs its stop action to clean up. Answers
     /// with `Outcome::Stopped`.
     Abort,
-    /// The core never asks for this. It stays for programs that name it.
-    RestartBroken,
     /// Kills the faulty service with this id and the dependents that must restart with it, and starts them again.
     RestartService(u16),
     /// Stops only the service with this id gracefully, and starts it again.
@@ -59,11 +57,6 @@ pub enum Outcome {
     Checked(Check),
     /// The agent's answer to `Look` and `Check`, which the core turns into `Checked`.
     Observed(Box<Observation>),
-    /// The same as `Checked` without probes.
-    Services {
-        seen: Seen,
-        services: Vec<ServiceSeen>,
-    },
 }
 
 /// Everything that one `Verb::Look` or `Verb::Check` has found out.
@@ -172,8 +165,6 @@ pub enum Seen {
     Healthy,
     /// A probe failed. It takes `health_failures` of these in a row to count.
     Unhealthy(String),
-    /// A fault that counts at once, although something of the unit still runs.
-    Broken(String),
     /// The check itself has failed, so the unit's state is unknown.
     Unclear(String),
 }

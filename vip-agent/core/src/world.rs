@@ -430,7 +430,6 @@ impl World {
                     self.frozen[unit] = verb == Verb::Freeze;
                     Outcome::Freezer(Ok(()))
                 }
-                Verb::RestartBroken => unreachable!(),
                 Verb::RestartService(id) | Verb::RestartServiceGracefully(id) => {
                     self.services[usize::from(id)].start();
                     Outcome::Started

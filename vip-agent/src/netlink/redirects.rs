@@ -4,11 +4,11 @@
 //! then ask the old node after a move, and would pass although the router has lost its route. The kernel attaches a
 //! redirect to the route that was used, so a new route to the VIP has none.
 
-use rtnetlink::packet_route::route::{RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteType};
+use rtnetlink::packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteType};
 
 use super::Netlink;
 use super::address::host_prefix;
-use super::route::{PROTOCOL, addable_form, gateways, is_copied_attribute, is_ours, set, table};
+use super::route::{gateways, is_ours, own_copy, set, table};
 use crate::error::Result;
 
 impl Netlink {
@@ -28,19 +28,8 @@ impl Netlink {
         if configured_gateways.is_empty() || used_gateways.any(|gateway| configured_gateways.contains(&gateway)) {
             return Ok(());
         }
-        let mut bypass = RouteMessage::default();
-        bypass.header = RouteHeader {
-            destination_prefix_length: host_prefix(self.vip),
-            protocol: RouteProtocol::Other(PROTOCOL),
-            flags: configured.header.flags & RouteFlags::Onlink,
-            ..configured.header.clone()
-        };
-        bypass.attributes = configured
-            .attributes
-            .iter()
-            .filter(|attribute| is_copied_attribute(attribute))
-            .map(addable_form)
-            .collect();
+        let mut bypass = own_copy(&configured);
+        bypass.header.destination_prefix_length = host_prefix(self.vip);
         set(&mut bypass, RouteAttribute::Table(table(&configured)));
         set(&mut bypass, RouteAttribute::Destination(self.vip.into()));
         // This is the best metric. In IPv6, a metric of 0 means 1024.

@@ -119,6 +119,20 @@ pub(super) fn metric(route: &RouteMessage) -> u32 {
     attribute.unwrap_or(0)
 }
 
+/// Returns a copy of the route that is marked as Holdfast's own. The caller sets its table.
+pub(super) fn own_copy(route: &RouteMessage) -> RouteMessage {
+    let mut copy = RouteMessage::default();
+    copy.header = route.header.clone();
+    copy.header.protocol = RouteProtocol::Other(PROTOCOL);
+    copy.header.flags &= RouteFlags::Onlink;
+    let attributes = route
+        .attributes
+        .iter()
+        .filter(|attribute| is_copied_attribute(attribute));
+    copy.attributes = attributes.map(addable_form).collect();
+    copy
+}
+
 /// Returns true for the attributes that a copy of a route takes over from the original.
 pub(super) fn is_copied_attribute(attribute: &RouteAttribute) -> bool {
     matches!(
@@ -135,7 +149,7 @@ pub(super) fn is_copied_attribute(attribute: &RouteAttribute) -> bool {
 
 /// Returns the attribute in a form that can be added again. The kernel refuses a route with a next hop whose interface
 /// is down, or whose flags say that it has no link. The realm of each hop is left out too.
-pub(super) fn addable_form(attribute: &RouteAttribute) -> RouteAttribute {
+fn addable_form(attribute: &RouteAttribute) -> RouteAttribute {
     let mut attribute = attribute.clone();
     if let RouteAttribute::MultiPath(hops) = &mut attribute {
         hops.retain(|hop| !hop.flags.contains(RouteNextHopFlags::Dead));

@@ -76,8 +76,8 @@ use super::interface::same_network;
 use super::listing::{COPIED_MAX, Listing};
 use super::lookup::bounds;
 use super::route::{
-    LINK_LOCAL, LINK_LOCAL_PREFIX, MAIN, PROTOCOL, addable_form, gateways, has_gateway, ip_of, is_copied_attribute,
-    is_direct, is_link_local, is_ours, is_same, is_tunnelled, key, leaves_by, metric, selector, set, source, table,
+    LINK_LOCAL, LINK_LOCAL_PREFIX, MAIN, PROTOCOL, gateways, has_gateway, ip_of, is_direct, is_link_local, is_ours,
+    is_same, is_tunnelled, key, leaves_by, metric, own_copy, selector, set, source, table,
 };
 use super::{Attachment, Netlink, list, with_deadline};
 use crate::error::{Error, Result};
@@ -299,18 +299,7 @@ impl Netlink {
         if !uses_vip_interface || is_link_local(route) || belongs_to_tunnel || has_foreign_source {
             return None;
         }
-        let mut copy = RouteMessage::default();
-        copy.header = RouteHeader {
-            protocol: RouteProtocol::Other(PROTOCOL),
-            flags: route.header.flags & RouteFlags::Onlink,
-            ..route.header.clone()
-        };
-        copy.attributes = route
-            .attributes
-            .iter()
-            .filter(|attribute| is_copied_attribute(attribute))
-            .map(addable_form)
-            .collect();
+        let mut copy = own_copy(route);
         copy.attributes.push(RouteAttribute::Table(table(route)));
         if self.vip.is_ipv6() || table(route) == MAIN {
             copy.attributes.push(RouteAttribute::PrefSource(self.vip.into()));

@@ -88,10 +88,6 @@ impl Checked {
     }
 }
 
-pub fn unit(unit: &Unit, mount: &Path) -> Checked {
-    unit_among(unit, std::slice::from_ref(unit), mount)
-}
-
 /// Checks `unit`, whose files may be in the `binds` of any unit in `all`.
 pub fn unit_among(unit: &Unit, all: &[Unit], mount: &Path) -> Checked {
     let mut checked = Checked {

@@ -53,15 +53,6 @@ pub fn duration(seconds: u64) -> String {
     }
 }
 
-/// Formats a node's lag, such as `0 B` or `1.5 MiB, 3.20 s`.
-pub fn behind(lag_bytes: u64, lag_ms: u64) -> String {
-    if lag_ms == 0 {
-        bytes(lag_bytes)
-    } else {
-        format!("{}, {}", bytes(lag_bytes), seconds(lag_ms))
-    }
-}
-
 /// Formats a number with its noun, such as `1 file` or `2 files`.
 pub fn count(number: u64, thing: &str) -> String {
     format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
@@ -118,8 +109,6 @@ mod tests {
         assert_eq!(bytes(1536), "1.5 KiB");
         assert_eq!(bytes(3 << 30), "3.0 GiB");
         assert_eq!(bytes(u64::MAX), "16777215.9 TiB");
-        assert_eq!(behind(0, 0), "0 B");
-        assert_eq!(behind(2 << 20, 3204), "2.0 MiB, 3.20 s");
         let durations = [59, 3660, 47 * 3600, 53 * 3600, 365 * 86_400].map(duration);
         assert_eq!(durations, ["59 s", "1 h 1 min", "47 h 0 min", "2 days 5 h", "365 days"]);
         assert_eq!(count(1, "file"), "1 file");

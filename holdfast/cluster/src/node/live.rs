@@ -143,7 +143,7 @@ impl Current {
         let profile = profiles::Record::read(&config.file).ok().flatten();
         Ok(Self {
             changed_profile: profile.and_then(|record| record.changed_profile().map(str::to_owned)),
-            tls: Tls::load_with_retired(&files.ca, &files.cert, &files.key, retired)?,
+            tls: Tls::load(&files.ca, &files.cert, &files.key, retired)?,
             certificate_end: first_end(files),
             edited: None,
             fingerprints: fingerprints(&config),

@@ -198,7 +198,7 @@ fn lease_facts(link: &AgentLink, view: &View, restore: &mut RestoreGuard) -> Lea
     // sum to avoid reading the marker at every renewal of the lease.
     let revision = register::stop_revision(&orders, &facts.node) + Key::Reserved.revision(&orders);
     restore.refresh(&link.local, &facts, revision);
-    register::with_intent(facts, &orders, restore.is_unfinished)
+    register::with_orders(facts, &orders, restore.is_unfinished)
 }
 
 /// Returns what the agents of the answering peers report about the gateways and targets that they reach.

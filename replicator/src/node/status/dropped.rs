@@ -13,9 +13,6 @@ const BYTES_MAX: usize = 8 << 20;
 /// The entries that were discarded since the daemon started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dropped {
-    /// The range that was discarded most recently.
-    pub from: LogIndex,
-    pub to: LogIndex,
     /// The changes of all discarded ranges together.
     pub changed: Changed,
     pub at_unix_ms: u64,
@@ -64,8 +61,6 @@ impl Drops {
         all.files.extend(changed.files);
         all.named.extend(changed.named);
         *known = Some(Dropped {
-            from,
-            to,
             changed: all,
             at_unix_ms: unix_ms,
             for_a_copy,

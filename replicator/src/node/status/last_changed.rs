@@ -141,7 +141,7 @@ mod tests {
 
     fn log_of_two_writes(segment_bytes: u64) -> Log<SimDisk> {
         let (disk, segments) = (SimDisk::new(), 4);
-        Log::format_as(
+        Log::format(
             disk.clone(),
             Geometry {
                 segment_bytes,

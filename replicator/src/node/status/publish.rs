@@ -166,7 +166,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
             full: self.sequencer.full,
             failover: self.failover.clone(),
             handover: switchover,
-            waiting: self.sequencer.waiting(),
             has_room: self.has_room(),
             unapplied: self.backlog,
             room: self.room,

@@ -88,8 +88,6 @@ pub struct View {
     pub failover: Option<Failover>,
     /// The step and the target of the running switchover, as text.
     pub handover: Option<String>,
-    /// The number of requests that wait for room or for a peer.
-    pub waiting: usize,
     /// False if the free disk space is known to be below the reserve.
     pub has_room: bool,
     /// How far applying is behind the log.
@@ -163,17 +161,13 @@ pub struct PeerView {
     /// How many entries the peer had confirmed as durable but lacked after a restart, and the CLOCK_BOOTTIME at which
     /// that was detected.
     pub forgot: Option<(u64, u64)>,
-    /// True if the peer has a different store than before, or `other_history` is set. This field and the next four only
+    /// True if the peer has a different store than before, or `other_history` is set. This field and the next two only
     /// repeat `Lineage::relation` and the peer's store id.
     pub strange: bool,
     /// True if the peer has a different file system than this node, or `has_forked` is set.
     pub other_history: bool,
     /// True if the peer and this node have committed different entries at one index, or used one term differently.
     pub has_forked: bool,
-    /// This node's hash of an entry for which the peer has reported another.
-    pub fork_proof: Option<holdfast_proto::history::EntryHash>,
-    /// True while the peer reports that it is alone, although this node has recorded the return of the quorum.
-    pub is_obsolete_survivor: bool,
     /// True once a handshake has arrived from the peer.
     pub has_greeted: bool,
     /// True if its last handshake showed a file system.
@@ -188,8 +182,6 @@ impl PeerView {
         self.other_history = record.relation.is_lasting_conflict();
         self.strange = has_new_store || self.other_history;
         self.has_forked = record.relation == Relation::Forked;
-        self.fork_proof = record.proof;
-        self.is_obsolete_survivor = record.relation == Relation::Outdated;
     }
 }
 

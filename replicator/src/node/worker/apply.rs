@@ -84,13 +84,9 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
         self.applier.is_redoing()
     }
 
-    /// Applies one batch or does one repair.
-    pub fn step(&mut self, report: &mut dyn FnMut(Report)) -> ApplyProgress {
-        self.step_paced(report, &mut || {})
-    }
-
-    /// Does what `step` does, and calls `pause` between small pieces of work while nothing waits for the batch.
-    pub fn step_paced(&mut self, report: &mut dyn FnMut(Report), pause: &mut dyn FnMut()) -> ApplyProgress {
+    /// Applies one batch or does one repair. It calls `pause` between small pieces of work while nothing waits for the
+    /// batch.
+    pub fn step(&mut self, report: &mut dyn FnMut(Report), pause: &mut dyn FnMut()) -> ApplyProgress {
         if !self.has_work() {
             return ApplyProgress::Idle;
         }

@@ -22,11 +22,7 @@ pub struct Tls {
 
 impl Tls {
     /// Loads the CA's certificate and this node's certificate and key from PEM files.
-    pub fn load(ca: &Path, cert: &Path, key: &Path) -> Result<Self, ReplicaError> {
-        Self::load_with_retired(ca, cert, key, RetiredKeys::default())
-    }
-
-    pub fn load_with_retired(ca: &Path, cert: &Path, key: &Path, retired: RetiredKeys) -> Result<Self, ReplicaError> {
+    pub fn load(ca: &Path, cert: &Path, key: &Path, retired: RetiredKeys) -> Result<Self, ReplicaError> {
         let failed =
             |what: &Path, error: &dyn std::fmt::Display| ReplicaError::Tls(format!("{}: {error}", what.display()));
         let read = |path: &Path| read_pem(path).map_err(|error| failed(path, &error));

@@ -47,13 +47,10 @@ fn copy(disk: &impl Disk, needed: &[(LogIndex, Arc<Bypass>)]) -> io::Result<()> 
     }
     // Publishing the checkpoint syncs this directory's name.
     disk.create_dir(DIRECTORY)?;
-    let how = OpenHow {
-        create: true,
-        direct: true,
-    };
     for (index, bypassed) in needed {
         if let Some(blocks) = bypassed.read(disk, &data::path(bypassed.ino), bypassed.offset)? {
-            disk.open(&path(*index), how)?.write_synced(&blocks, 0)?;
+            disk.open(&path(*index), OpenHow::CREATE_DIRECT)?
+                .write_synced(&blocks, 0)?;
         }
     }
     disk.sync_dir(DIRECTORY)

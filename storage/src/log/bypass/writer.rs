@@ -183,11 +183,10 @@ impl<D: Disk> BypassWriter<D> {
         let firsts = candidates.iter().filter(|first| seen.insert(first.ino));
         for &Candidate { ino, offset: start, .. } in firsts.take(FILES_MAX) {
             let path = data::path(ino);
-            let how = OpenHow {
-                create: true,
-                direct: true,
-            };
-            let file = self.disk.open(&path, how).map_err(StoreError::disk("opening", &path))?;
+            let file = self
+                .disk
+                .open(&path, OpenHow::CREATE_DIRECT)
+                .map_err(StoreError::disk("opening", &path))?;
             if file.len().map_err(StoreError::disk("reading the length of", &path))? > start {
                 continue;
             }

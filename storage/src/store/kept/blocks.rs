@@ -117,11 +117,7 @@ impl<F: DiskFile> BlockFile<F> {
         let file = match &mut self.file {
             Some(file) => file,
             missing => {
-                let how = OpenHow {
-                    create: true,
-                    direct: true,
-                };
-                let file = disk.open(&self.path, how);
+                let file = disk.open(&self.path, OpenHow::CREATE_DIRECT);
                 let file = file.map_err(StoreError::disk("creating", &self.path))?;
                 disk.sync_dir(DIRECTORY)
                     .map_err(StoreError::disk("syncing", DIRECTORY))?;

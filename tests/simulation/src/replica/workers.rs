@@ -97,7 +97,7 @@ impl Workers {
         match work {
             Work::Log => reports.extend(self.write_log(turn.now)),
             Work::Apply => {
-                let progress = self.apply().step(&mut |report| reports.push(report));
+                let progress = self.apply().step(&mut |report| reports.push(report), &mut || {});
                 self.is_applying = progress == ApplyProgress::NoSpace;
                 if self.is_applying {
                     turn.later.push((POLL_EVERY_US, Event::Work(Work::Apply)));
@@ -128,7 +128,7 @@ impl Workers {
     /// Runs the apply worker until it is idle or out of space.
     fn apply_all(&mut self, turn: &mut Turn<'_>) -> Vec<Report> {
         let mut reports = Vec::new();
-        while self.apply().step(&mut |report| reports.push(report)) == ApplyProgress::Worked {}
+        while self.apply().step(&mut |report| reports.push(report), &mut || {}) == ApplyProgress::Worked {}
         note_results(&reports, turn);
         reports
     }
@@ -158,7 +158,7 @@ impl Workers {
             let (apply, reports) = (self.apply.clone(), during.clone());
             let step = move || {
                 let mut report = |report| reports.lock().push(report);
-                apply.lock().step(&mut report);
+                apply.lock().step(&mut report, &mut || {});
             };
             disk.beside(turn.random.between(0, 8), Box::new(step));
         }
@@ -183,7 +183,7 @@ impl Workers {
         for worker in 0..3 {
             match (first + worker) % 3 {
                 0 if self.is_logging || self.log.begin(now) => drop(self.write_log(now)),
-                1 => drop(self.apply().step(&mut drop)),
+                1 => drop(self.apply().step(&mut drop, &mut || {})),
                 2 if self.is_checkpointing || random.chance(300) => {
                     drop(self.checkpoint.run(Due { needs_room: false }, now.boot_ms));
                 }

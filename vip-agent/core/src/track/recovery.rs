@@ -180,7 +180,7 @@ impl UnitTracker {
 
     /// Returns false if a dependency may have caused the unit's fault.
     fn is_own_fault(&self, context: Context) -> bool {
-        let rests_on_probes = self.state == State::Healthy && !self.is_broken();
+        let rests_on_probes = self.state == State::Healthy;
         self.has_ended() || (!context.dependency_suspect && (!rests_on_probes || self.may_blame_probes()))
     }
 
@@ -219,7 +219,6 @@ impl UnitTracker {
             (State::Starting, None) if now.since(self.judged_from) >= timeout => {
                 Some(format!("not healthy within {timeout:?} of its start: {}", self.detail))
             }
-            _ if self.is_broken() => Some(self.detail.clone()),
             (State::Healthy, _) if self.has_ended() || self.episode.failures >= self.policy.health_failures => {
                 Some(self.detail.clone())
             }
@@ -319,7 +318,6 @@ impl UnitTracker {
                 let known = self.episode.last_error.as_deref().or(self.episode.death.as_deref());
                 known.unwrap_or(otherwise).clone_into(&mut self.detail);
             }
-            Seen::Broken(why) => self.detail.clone_from(why),
             Seen::Unhealthy(why) => {
                 self.detail.clone_from(why);
                 let is_judged = now.boot.since(self.judged_from) >= self.policy.health_grace;
@@ -333,7 +331,7 @@ impl UnitTracker {
 
     /// Returns true for a start that may need nothing but time: its process or its start command still runs.
     pub(super) fn has_live_start(&self) -> bool {
-        let has_failed = self.episode.start_error.is_some() || self.is_broken();
+        let has_failed = self.episode.start_error.is_some();
         self.state == State::Starting && !has_failed && (self.job.is_some() || !self.has_ended())
     }
 
@@ -349,10 +347,6 @@ impl UnitTracker {
 
     fn is_being_aborted(&self) -> bool {
         self.job.is_some_and(|job| job.verb == Verb::Abort)
-    }
-
-    fn is_broken(&self) -> bool {
-        matches!(self.episode.seen, Some(Seen::Broken(_)))
     }
 
     /// Returns true if the latest check has failed.

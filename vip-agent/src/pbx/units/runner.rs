@@ -127,7 +127,7 @@ impl Runner {
         self.is_healthy.fetch_and(verb == Verb::Check, Ordering::Relaxed);
         match verb {
             Verb::Start => self.started("starting", self.start().await),
-            Verb::Revive | Verb::RestartBroken | Verb::RestartService(_) | Verb::RestartServiceGracefully(_) => {
+            Verb::Revive | Verb::RestartService(_) | Verb::RestartServiceGracefully(_) => {
                 self.started("restarting a part of the unit", self.kind.restart_part(verb).await)
             }
             Verb::Stop => Outcome::Stopped(self.logged("stopping", self.stop().await)),

@@ -194,7 +194,7 @@ async fn perform(compose: &Compose, machine: &Machine, verb: Verb) -> Outcome {
             false => Seen::NotRunning.into(),
         }),
         Verb::Check => compose.check().await,
-        Verb::Revive | Verb::RestartBroken => unreachable!(),
+        Verb::Revive => unreachable!(),
     };
     let mut check = Check {
         engine_error: compose.engine_error(),
