@@ -1,99 +1,176 @@
-//! Injects random faults into a lab's nodes, links and individual daemons. A seed determines the choices.
+//! The faults that the demo, the failover report and the long tests inject into a lab, and a random choice of them that
+//! a seed determines.
 
+use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::Signal;
 
 use crate::clock::{pause, wait_for};
-use crate::lab::{Lab, net};
-use crate::process::run_ok;
+use crate::lab::{Lab, Node, net};
+use crate::process::{ProcessId, run_ok};
 
-const SWITCH_LIMIT: Duration = Duration::from_secs(60);
+pub const SWITCHOVER_LIMIT: Duration = Duration::from_secs(90);
+const RETRY_LIMIT: Duration = Duration::from_secs(60);
+const SWITCH_OUTAGE: Duration = Duration::from_secs(20);
 
-#[derive(Debug, Clone, PartialEq)]
-pub enum Act {
-    Kill(String),
+/// A fault of one node. A fault of all nodes is given the active one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    Crash,
     /// The node is killed and its store is deleted.
-    NewDisk(String),
-    KillDaemon(String, &'static str),
-    PauseDaemon(String, &'static str),
-    Pause(String),
-    Cut(String),
-    CutBetween(String, String),
+    NewDisk,
+    Pause,
+    KillDaemon(&'static str),
+    PauseDaemon(&'static str),
+    AgentRestart,
+    HungMediaServer,
+    Cut,
+    /// The node loses contact with one of its two peers.
+    CutFromPeer,
+    /// The nodes are disconnected one after the other.
     CutAll,
-    /// All nodes lose contact with each other for `ms`, which is at most about twice the sum of the lease and the grace
-    /// period.
+    /// All nodes are disconnected at once, for longer than the grace period.
+    SwitchOutage,
+    /// All nodes lose contact with each other, but clients still reach the active node. With `is_silent`, the switch
+    /// drops the frames; otherwise the standbys' links lose their carrier.
     Outage {
-        active: String,
         is_silent: bool,
-        ms: u64,
+        length: Duration,
     },
-    Switch(String),
+    Switchover,
 }
 
-impl Act {
-    /// Returns the name under which faults of this kind are counted.
-    pub fn kind(&self) -> &'static str {
+impl Fault {
+    pub fn name(self) -> &'static str {
         match self {
-            Self::Kill(_) => "node killed",
-            Self::NewDisk(_) => "disk replaced",
-            Self::KillDaemon(..) => "daemon killed",
-            Self::PauseDaemon(..) => "daemon paused",
-            Self::Pause(_) => "node paused",
-            Self::Cut(_) => "node cut off",
-            Self::CutBetween(..) => "link between two nodes cut",
-            Self::CutAll => "all nodes cut off",
+            Self::Crash => "crash",
+            Self::NewDisk => "new disk",
+            Self::Pause => "pause",
+            Self::KillDaemon(_) => "daemon crash",
+            Self::PauseDaemon(_) => "daemon pause",
+            Self::AgentRestart => "agent restart",
+            Self::HungMediaServer => "hung media server",
+            Self::Cut => "link cut",
+            Self::CutFromPeer => "partial cut",
+            Self::CutAll => "total cut",
+            Self::SwitchOutage => "switch outage",
             Self::Outage { .. } => "short outage",
-            Self::Switch(_) => "switchover",
+            Self::Switchover => "switchover",
         }
+    }
+
+    /// Returns a sentence that tells the user what happens to `node`.
+    pub fn describe(self, node: &str) -> String {
+        let action = match self {
+            Self::Crash => format!("killing every process on {node}"),
+            Self::NewDisk => format!("killing {node} and deleting its store"),
+            Self::Pause => format!("stopping every process on {node} with SIGSTOP"),
+            Self::KillDaemon(daemon) => format!("killing {daemon} on {node}"),
+            Self::PauseDaemon(daemon) => format!("stopping {daemon} on {node} with SIGSTOP"),
+            Self::AgentRestart => format!("restarting vip-agent on {node}"),
+            Self::HungMediaServer => format!("stopping rtpengine on {node} with SIGSTOP"),
+            Self::Cut => format!("disconnecting {node} from the switch"),
+            Self::CutFromPeer => format!("separating {node} from the first of its peers"),
+            Self::CutAll => "disconnecting all nodes".to_owned(),
+            Self::SwitchOutage => format!("disconnecting all nodes for {} s", SWITCH_OUTAGE.as_secs()),
+            Self::Outage { length, .. } => format!("separating all nodes for {length:?}"),
+            Self::Switchover => format!("running `holdfast switchover` on {node}"),
+        };
+        let (initial, rest) = self.name().split_at(1);
+        format!("{}{rest}: {action}.", initial.to_uppercase())
     }
 
     /// Returns whether this fault makes a node lose the data that it had not synced.
-    pub fn loses_memory(&self) -> bool {
-        matches!(self, Self::Kill(_) | Self::NewDisk(_) | Self::KillDaemon(..))
+    fn loses_memory(self) -> bool {
+        matches!(self, Self::Crash | Self::NewDisk | Self::KillDaemon(_))
     }
 
-    /// Describes the fault for the user. `active` is the node that was active when the fault began.
-    pub fn told(&self, active: &str) -> String {
-        let role = |node: &str| if node == active { " (active)" } else { "" };
+    /// Causes the fault. An outage, a restart and a switchover are over when this returns, and the others last until
+    /// `undo`. Cuts are not recorded in the lab's state file, because saving it would distort a measurement.
+    pub fn inject(self, lab: &Lab, node: &Node) -> Result<()> {
+        let mut names = lab.nodes().iter().map(Node::name);
         match self {
-            Self::Kill(node) => format!("{node}{} killed", role(node)),
-            Self::NewDisk(node) => format!("{node}{} killed, its disk replaced", role(node)),
-            Self::KillDaemon(node, daemon) => format!("{daemon} of {node}{} killed", role(node)),
-            Self::PauseDaemon(node, daemon) => format!("{daemon} of {node}{} paused", role(node)),
-            Self::Pause(node) => format!("{node}{} paused", role(node)),
-            Self::Cut(node) => format!("{node}{} cut off", role(node)),
-            Self::CutBetween(one, other) => {
-                format!("link {one}{} to {other}{} cut", role(one), role(other))
+            Self::Crash => node.kill(),
+            Self::NewDisk => node.lose_store(),
+            Self::Pause => node.pause(),
+            Self::KillDaemon(daemon) => node.kill_daemon(daemon),
+            Self::PauseDaemon(daemon) => node.signal_daemon(daemon, Signal::STOP),
+            Self::AgentRestart => node.restart_agent(),
+            Self::HungMediaServer => {
+                ensure!(media_server(node)?.signal(Signal::STOP)?, "rtpengine has already ended");
+                Ok(())
             }
-            Self::CutAll => "all nodes cut off".into(),
-            Self::Outage { ms, .. } => format!("outage of {ms} ms between all nodes"),
-            Self::Switch(node) => format!("switchover from {node}"),
+            Self::Cut => net::cut(lab.id(), node.name()),
+            Self::CutFromPeer => net::cut_between(lab.id(), node.name(), lab.others(node.name())[0].name()),
+            Self::CutAll => names.try_for_each(|name| net::cut(lab.id(), name)),
+            Self::SwitchOutage => {
+                net::cut_together(lab.id(), &Vec::from_iter(names.map(str::to_owned)))?;
+                pause(SWITCH_OUTAGE);
+                net::heal(lab.id())
+            }
+            Self::Outage { is_silent, length } => {
+                separate_all(lab, node.name(), is_silent)?;
+                pause(length);
+                net::heal(lab.id())
+            }
+            Self::Switchover => {
+                let mut command = node.command("holdfast")?;
+                run_ok(command.args(["switchover", "--no-wait"]), SWITCHOVER_LIMIT).map(drop)
+            }
+        }
+    }
+
+    /// Causes the fault and then runs `measure`. The cluster reacts to a switchover or to a killed daemon before
+    /// `inject` returns, so `measure` runs during those two.
+    pub fn inject_and<T>(self, lab: &Lab, node: &Node, measure: impl FnOnce() -> Result<T>) -> Result<T> {
+        if !matches!(self, Self::Switchover | Self::KillDaemon(_)) {
+            self.inject(lab, node)?;
+            return measure();
+        }
+        thread::scope(|scope| {
+            let injection = scope.spawn(|| self.inject(lab, node));
+            let result = measure();
+            injection.join().expect("it does not panic").and(result)
+        })
+    }
+
+    /// Ends the fault, and restarts the daemons that it has killed.
+    pub fn undo(self, lab: &Lab, node: &Node) -> Result<()> {
+        match self {
+            Self::Crash | Self::NewDisk | Self::KillDaemon(_) => node.start().map(drop),
+            Self::Pause => node.resume(),
+            Self::PauseDaemon(daemon) => {
+                // The daemon may have exited in the meantime, or its watchdog may have killed it.
+                drop(node.signal_daemon(daemon, Signal::CONT));
+                node.start().map(drop)
+            }
+            Self::Cut | Self::CutFromPeer | Self::CutAll => net::heal(lab.id()),
+            // The agent must replace a hung media server without help.
+            Self::HungMediaServer => Ok(()),
+            Self::AgentRestart | Self::SwitchOutage | Self::Outage { .. } | Self::Switchover => Ok(()),
         }
     }
 }
 
-/// Disconnects all three nodes from each other for `length`. With `is_silent`, the switch drops the frames silently;
-/// otherwise the standbys' links lose their carrier. Clients still reach the active node.
-pub fn outage(lab: &Lab, active: &str, is_silent: bool, length: Duration) -> Result<()> {
+/// Returns the rtpengine of a node that runs the Kamailio profile.
+pub fn media_server(node: &Node) -> Result<ProcessId> {
+    let processes = node.processes_named("rtpengine");
+    processes.first().copied().context("rtpengine is not running")
+}
+
+fn separate_all(lab: &Lab, active: &str, is_silent: bool) -> Result<()> {
     let standbys: Vec<String> = lab.others(active).iter().map(|node| node.name().to_owned()).collect();
-    if is_silent {
-        // The standbys are separated first, so that they cannot elect a new leader between the cuts.
-        for (one, other) in [
-            (&*standbys[0], &standbys[1]),
-            (active, &standbys[0]),
-            (active, &standbys[1]),
-        ] {
-            net::cut_between(lab.id(), one, other)?;
-        }
-    } else {
-        net::cut_together(lab.id(), &standbys)?;
+    if !is_silent {
+        return net::cut_together(lab.id(), &standbys);
     }
-    pause(length);
-    net::heal(lab.id())
+    // The standbys are separated first, so that they cannot elect a new leader between the cuts.
+    net::cut_between(lab.id(), &standbys[0], &standbys[1])?;
+    net::cut_between(lab.id(), active, &standbys[0])?;
+    net::cut_between(lab.id(), active, &standbys[1])
 }
 
 /// Chooses random faults and injects them.
@@ -110,104 +187,68 @@ impl<'a> Faults<'a> {
         }
     }
 
-    fn draw(&mut self, active: &str) -> Act {
-        let names: Vec<String> = self.lab.nodes().iter().map(|node| node.name().to_owned()).collect();
+    fn draw(&mut self, active: &'a Node) -> (Fault, &'a Node) {
+        let nodes = self.lab.nodes();
         // The active node is chosen two times out of three, because the second branch can also pick it.
         let node = if self.random.random_bool(0.5) {
-            active.to_owned()
+            active
         } else {
-            names[self.random.random_range(0..names.len())].clone()
+            &nodes[self.random.random_range(0..nodes.len())]
         };
-        let other = names.iter().find(|name| **name != node).cloned();
-        let other = other.expect("there are three nodes");
         let daemon = ["holdfast", "vip-agent"][self.random.random_range(0..2)];
         match self.random.random_range(0..130) {
-            0..16 => Act::Kill(node),
-            16..22 => Act::NewDisk(node),
-            22..30 => Act::KillDaemon(node, daemon),
-            30..38 => Act::PauseDaemon(node, daemon),
-            38..53 => Act::Pause(node),
-            53..70 => Act::Cut(node),
-            70..79 => Act::CutBetween(node, other),
-            79..83 => Act::CutAll,
-            83..98 => Act::KillDaemon(active.to_owned(), "holdfast"),
-            98..113 => Act::Outage {
-                active: active.to_owned(),
-                is_silent: self.random.random_bool(0.5),
-                ms: self.random.random_range(500..8000),
-            },
-            _ => Act::Switch(active.to_owned()),
-        }
-    }
-
-    fn strike(&self, act: &Act) -> Result<()> {
-        match act {
-            Act::Kill(node) => self.lab.node(node).kill(),
-            Act::NewDisk(node) => {
-                let node = self.lab.node(node);
-                node.kill()?;
-                let store = node.dir().join("store");
-                std::fs::remove_dir_all(&store).with_context(|| format!("removing {}", store.display()))
+            0..16 => (Fault::Crash, node),
+            16..22 => (Fault::NewDisk, node),
+            22..30 => (Fault::KillDaemon(daemon), node),
+            30..38 => (Fault::PauseDaemon(daemon), node),
+            38..53 => (Fault::Pause, node),
+            53..70 => (Fault::Cut, node),
+            70..79 => (Fault::CutFromPeer, node),
+            79..83 => (Fault::CutAll, active),
+            83..98 => (Fault::KillDaemon("holdfast"), active),
+            98..113 => {
+                let is_silent = self.random.random_bool(0.5);
+                // The longest outage is about twice the sum of the lease and the grace period.
+                let length = Duration::from_millis(self.random.random_range(500..8000));
+                (Fault::Outage { is_silent, length }, active)
             }
-            Act::KillDaemon(node, daemon) => self.lab.node(node).kill_daemon(daemon),
-            Act::PauseDaemon(node, daemon) => self.lab.node(node).signal_daemon(daemon, Signal::STOP),
-            Act::Pause(node) => self.lab.node(node).pause(),
-            Act::Cut(node) => self.lab.cut(node),
-            Act::CutBetween(one, other) => self.lab.cut_between(one, other),
-            Act::CutAll => self.lab.nodes().iter().try_for_each(|node| self.lab.cut(node.name())),
-            Act::Outage { active, is_silent, ms } => outage(self.lab, active, *is_silent, Duration::from_millis(*ms)),
-            // A standby that has just returned may not be ready to take over. The command then fails and is retried.
-            Act::Switch(node) => wait_for("a switchover", SWITCH_LIMIT, || {
-                let mut command = self.lab.node(node).command("holdfast")?;
-                run_ok(command.args(["switchover", "--no-wait"]), SWITCH_LIMIT).map(Some)
-            })
-            .map(drop),
+            _ => (Fault::Switchover, active),
         }
-    }
-
-    /// Undoes all faults, and restarts the daemons that were killed.
-    fn mend(&self, acts: &[Act]) -> Result<()> {
-        self.lab.heal()?;
-        for act in acts {
-            match act {
-                Act::Kill(node) | Act::NewDisk(node) | Act::KillDaemon(node, _) => {
-                    self.lab.node(node).start().map(drop)?;
-                }
-                Act::PauseDaemon(node, daemon) => {
-                    // The daemon may have exited in the meantime, or its watchdog may have killed it.
-                    drop(self.lab.node(node).signal_daemon(daemon, Signal::CONT));
-                    self.lab.node(node).start()?;
-                }
-                Act::Pause(node) => self.lab.node(node).resume()?,
-                Act::Cut(_) | Act::CutBetween(..) | Act::CutAll | Act::Outage { .. } | Act::Switch(_) => {}
-            }
-        }
-        Ok(())
     }
 
     /// Injects one fault, and sometimes a second one during it, waits for a random time and undoes them. At most one
     /// node loses its unsynced data in a round. Even unsynced writes must therefore survive, provided that all three
     /// nodes were up to date before.
     ///
-    /// # Errors
-    /// Returns the lab's error if a fault cannot be injected or undone.
-    pub fn round(&mut self, active: &str) -> Result<Vec<Act>> {
-        let first = self.draw(active);
-        let mut acts = vec![first.clone()];
-        self.strike(&first)?;
+    /// Returns the faults and their description, or the lab's error if one cannot be injected or undone.
+    pub fn round(&mut self, active: &str) -> Result<(Vec<Fault>, String)> {
+        let lab = self.lab;
+        let (first, node) = self.draw(lab.node(active));
+        if first == Fault::Switchover {
+            // A standby that has just returned may not be ready to take over. The command then fails and is retried.
+            wait_for("a switchover", RETRY_LIMIT, || first.inject(lab, node).map(Some))?;
+        } else {
+            first.inject(lab, node)?;
+        }
+        let mut faults = vec![(first, node)];
         if !first.loses_memory() && self.random.random_bool(0.3) {
-            let second = self.draw(active);
-            if !second.loses_memory() && !matches!(second, Act::Switch(_)) && second != first {
+            let (second, second_node) = self.draw(lab.node(active));
+            let is_repeated = second == first && second_node.name() == node.name();
+            if !second.loses_memory() && second != Fault::Switchover && !is_repeated {
                 self.pause(0, 3000);
-                self.strike(&second)?;
-                acts.push(second);
+                second.inject(lab, second_node)?;
+                faults.push((second, second_node));
             }
         }
         // These limits, in ms, give faults that end within the grace period, around its end, and long after it.
         let longest = [300, 2000, 6000, 15_000][self.random.random_range(0..4)];
         self.pause(100, longest);
-        self.mend(&acts)?;
-        Ok(acts)
+        let mut story = format!("{active} is active.");
+        for (fault, node) in &faults {
+            fault.undo(lab, node)?;
+            story += &format!(" {}", fault.describe(node.name()));
+        }
+        Ok((faults.into_iter().map(|(fault, _)| fault).collect(), story))
     }
 
     /// Sleeps for a random time between `from_ms` and `to_ms`.

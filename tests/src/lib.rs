@@ -4,7 +4,10 @@
 //! |---|---|
 //! | `lab` | A real three-node cluster in network namespaces on one machine |
 //! | `machines` | The same on booted containers with systemd |
+//! | `faults` | The faults that the demo and the long tests inject into a lab |
+//! | `workload` | Programs that write to a lab, and the checks that everything acknowledged to them has survived |
 //! | `demo`, `phones` | The demonstration of failovers, with real SIP calls |
+//! | `soak` | Long runs of the workload under random faults, stalls or a heavy load |
 //! | `torture` | Random file operations that are compared with a model |
 //! | `power` | Power cuts |
 //! | `bench` | Benchmarks |
@@ -35,4 +38,8 @@ pub mod seccomp;
 #[cfg(feature = "clusters")]
 pub mod signals;
 #[cfg(feature = "clusters")]
+pub mod soak;
+#[cfg(feature = "clusters")]
 pub mod torture;
+#[cfg(feature = "clusters")]
+pub mod workload;

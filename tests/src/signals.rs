@@ -3,44 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
-
-/// Records whether a signal has interrupted the program. It also keeps steps that mount or start something from running
-/// during the cleanup.
-#[derive(Debug, Default)]
-pub struct Interrupt {
-    set: AtomicBool,
-    step: Mutex<()>,
-}
-
-impl Interrupt {
-    pub const fn new() -> Self {
-        Self {
-            set: AtomicBool::new(false),
-            step: Mutex::new(()),
-        }
-    }
-
-    /// Marks the program as interrupted, and waits for the current step to finish. No new step can begin afterwards.
-    pub fn set(&self) {
-        self.set.store(true, Ordering::SeqCst);
-        drop(self.step.lock());
-    }
-
-    pub fn is_set(&self) -> bool {
-        self.set.load(Ordering::SeqCst)
-    }
-
-    /// Begins a step, which lasts until the returned guard is dropped.
-    ///
-    /// # Errors
-    /// Fails if a signal has interrupted the program.
-    pub fn step(&self) -> Result<MutexGuard<'_, ()>> {
-        let step = self.step.lock();
-        ensure!(!self.is_set(), "interrupted");
-        Ok(step)
-    }
-}
+use parking_lot::{RwLock, RwLockReadGuard};
 
 static CAUGHT: AtomicBool = AtomicBool::new(false);
 /// Code that creates resources holds this lock for reading, so tests can create their labs in parallel. The signal

@@ -22,6 +22,7 @@ use super::report::{HOLDFAST, Report};
 use super::run::say;
 use crate::clock::{now, pause, wait_for};
 use crate::lab::{CheckVerdict, Lab, LabOptions, Node};
+use crate::workload::pattern::noise;
 
 const MIB: usize = 1 << 20;
 const CHANGED_MIB: usize = 64;
@@ -92,20 +93,10 @@ impl Measured {
     }
 }
 
-/// Returns 1 MiB of pseudo-random bytes, which can be neither compressed nor deduplicated.
-fn noise(seed: u64) -> Vec<u8> {
-    let mut out = vec![0; MIB];
-    blake3::Hasher::new()
-        .update(&seed.to_le_bytes())
-        .finalize_xof()
-        .fill(&mut out);
-    out
-}
-
 fn write(path: &Path, mib: usize, seed: u64) -> Result<()> {
     let mut file = File::create(path).with_context(|| format!("creating {}", path.display()))?;
     for number in 0..mib {
-        file.write_all(&noise(seed << 32 | number as u64))?;
+        file.write_all(&noise(seed << 32 | number as u64, MIB))?;
     }
     file.sync_all().with_context(|| format!("syncing {}", path.display()))
 }
@@ -122,12 +113,6 @@ fn received(lab: &Lab, node: &Node) -> Result<u64> {
         .sum();
     ensure!(bytes > 0, "{} has no network interface that received data", node.name());
     Ok(bytes)
-}
-
-fn lose_store(node: &Node) -> Result<()> {
-    node.kill()?;
-    let store = node.dir().join("store");
-    fs::remove_dir_all(&store).with_context(|| format!("removing {}", store.display()))
 }
 
 /// Stops the daemon gracefully. A killed node would first replay its log from the last checkpoint, however few changes
@@ -252,7 +237,7 @@ impl CatchUp {
         for time in 0..=(4 * SHORT_LOG_MIB as usize / part) {
             for at in 0..part {
                 let seed = round << 40 | (time as u64) << 20 | at as u64;
-                file.write_all_at(&noise(seed), (at * 100 * MIB) as u64)?;
+                file.write_all_at(&noise(seed, MIB), (at * 100 * MIB) as u64)?;
             }
             file.sync_all()?;
         }
@@ -327,7 +312,7 @@ impl CatchUp {
             for _ in 0..self.rounds {
                 pause(QUIET);
                 enter(Phase::Preparing);
-                lose_store(lost)?;
+                lost.lose_store()?;
                 enter(Phase::Return);
                 let took = self.back_beside(lab, active, lost)?;
                 enter(Phase::Alone);

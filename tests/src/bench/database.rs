@@ -11,8 +11,8 @@ use anyhow::{Context, Result};
 use super::figures::Figure;
 use super::usage::with_idle_share;
 use crate::clock::{now, wait_for};
-use crate::demo::postgresql::{AS_POSTGRES, postgres_ids, programs};
 use crate::process::run_ok;
+use crate::workload::postgresql::{AS_POSTGRES, postgres_ids, programs};
 
 const SCALE: &str = "10";
 const GROWN_SETTINGS: &str = "-c shared_buffers=1GB";

@@ -14,9 +14,9 @@ use rustix::thread::{UnshareFlags, unshare_unsafe};
 use super::figures::Figure;
 use super::files::set_class;
 use crate::clock::{now, pause, wait_for};
-use crate::demo::{pattern::Pattern, unit::verify};
 use crate::lab::{Lab, LabOptions, Node, net, options::merge};
 use crate::process::run_ok;
+use crate::workload::{ledger::Found, pattern::Pattern};
 
 pub(super) const SYNCHRONOUS_PREFIX: &str = "audio lost without write-behind";
 const CALLS: u32 = 50;
@@ -87,9 +87,9 @@ fn lost_ms(lab: &Lab, dies: bool) -> Result<Vec<f64>> {
     let mut lost = Vec::new();
     for (call, acknowledged) in acknowledged.into_iter().enumerate() {
         ensure!(acknowledged > 0, "no write to recording {call} was acknowledged");
-        let name = call.to_string();
-        let intact = verify(&dir.join(&name), &name, 0)?;
-        lost.push(acknowledged.saturating_sub(intact) as f64 / BYTES_PER_MS);
+        let found = Found::read(&dir.join(call.to_string()))?;
+        ensure!(found.wrong.is_none(), "recording {call} is corrupt: {found:?}");
+        lost.push(acknowledged.saturating_sub(found.length) as f64 / BYTES_PER_MS);
     }
     fs::remove_dir_all(dir)?;
     Ok(lost)

@@ -13,7 +13,7 @@ use holdfast_tests::bench::many::{HoldOpen, Many};
 use holdfast_tests::bench::report::Report;
 use holdfast_tests::bench::run::{Load, Place, Settings, run};
 use holdfast_tests::bench::{chart, floor};
-use holdfast_tests::clock::pause;
+use holdfast_tests::lab::program::exit_code;
 use holdfast_tests::lab::{mounts, options::find_binaries, take_down::take_down, temporary_directory};
 use holdfast_tests::signals::{self, clean_up_at_signals};
 
@@ -86,17 +86,7 @@ fn main() -> ExitCode {
         Some(Part::HoldOpen(part)) => part.run(),
         None => compare(&cli),
     };
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            if signals::are_cleaning_up() {
-                // The thread that received the signal is cleaning up and will end this process.
-                pause(Duration::from_secs(60));
-            }
-            eprintln!("holdfast-bench: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    exit_code("holdfast-bench", outcome.map(|()| true))
 }
 
 fn compare(cli: &Cli) -> Result<()> {

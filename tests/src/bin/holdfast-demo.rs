@@ -3,17 +3,16 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand, ValueEnum as _};
 use holdfast_tests::bench::grown;
-use holdfast_tests::clock::pause;
+use holdfast_tests::demo;
 use holdfast_tests::demo::failover_report::{Report, Row};
-use holdfast_tests::demo::{calls, evening, run, sampler, service::Service, soak, stalls};
-use holdfast_tests::lab::{take_down::take_down, temporary_directory};
-use holdfast_tests::signals;
+use holdfast_tests::lab::program::{exit_code, in_temporary_directory};
+use holdfast_tests::soak::{evening, random, stalls};
+use holdfast_tests::workload::{self, sampler, service::Service};
 
 /// Runs Kamailio and rtpengine on a cluster on this machine, and takes recorded calls through a switch outage, an agent
 /// restart, a crash, a link cut, a switchover and a hung media server. Exits with 0 only if every call and all
@@ -36,10 +35,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Part {
-    /// Takes PostgreSQL, 50 synthetic recordings and a log through a crash, a link cut and a switchover, without calls.
-    #[command(after_help = "Example:\n  holdfast-demo storage")]
-    Storage,
-    /// Runs the load of `storage` under random crashes, link cuts, pauses and switchovers.
+    /// Takes PostgreSQL, 50 synthetic recordings and a log through random crashes, link cuts, pauses and switchovers.
     #[command(after_help = "Example:\n  holdfast-demo soak --minutes 10")]
     Soak {
         /// How long to keep injecting faults.
@@ -52,7 +48,7 @@ enum Part {
         #[arg(long)]
         seed: Option<u64>,
     },
-    /// Runs the load of `storage` with all cores saturated and 300 ms stalls of the daemons and agents. Fails if that
+    /// Runs the load of `soak` with all cores saturated and 300 ms stalls of the daemons and agents. Fails if that
     /// causes an election.
     #[command(after_help = "Example:\n  holdfast-demo stalls --minutes 10")]
     Stalls {
@@ -92,16 +88,13 @@ enum Part {
         #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=5000))]
         calls: u32,
     },
-    /// Internal. The commands that vip-agent runs for the units of the demo's PBX.
+    /// Internal. The commands that vip-agent runs for the units of the workload.
     #[command(subcommand, hide = true)]
     Unit(Service),
     /// Internal. Watches all nodes of a lab until its input ends.
     #[command(hide = true)]
     Watch { dir: PathBuf },
 }
-
-/// Set when a signal has interrupted the demo. Errors that the interruption causes are not printed.
-static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
@@ -110,17 +103,10 @@ fn main() -> ExitCode {
         Some(Part::Watch { dir }) => sampler::watch(&dir).map(|()| true),
         Some(Part::Soak { minutes, seconds, seed }) => {
             let seed = seed.unwrap_or_else(|| rand::random_range(0..1_000_000));
-            within_a_lab(|dir| {
-                soak::run(
-                    dir,
-                    Duration::from_secs(seconds.unwrap_or(minutes * 60)),
-                    seed,
-                    &INTERRUPTED,
-                )
-            })
+            within_a_lab(|dir| random::run(dir, Duration::from_secs(seconds.unwrap_or(minutes * 60)), seed))
         }
         Some(Part::Stalls { minutes, seconds }) => {
-            within_a_lab(|dir| stalls::run(dir, Duration::from_secs(seconds.unwrap_or(minutes * 60)), &INTERRUPTED))
+            within_a_lab(|dir| stalls::run(dir, Duration::from_secs(seconds.unwrap_or(minutes * 60))))
         }
         Some(Part::FailoverReport { runs, only, calls }) => {
             let all = Row::value_variants().iter().copied();
@@ -128,7 +114,7 @@ fn main() -> ExitCode {
             let calls = calls.into();
             within_a_lab(|dir| {
                 let report = Report { rows, runs, calls };
-                let has_passed = report.run(dir, &INTERRUPTED)?;
+                let has_passed = report.run(dir)?;
                 if has_passed && report.rows.contains(&Row::Grown) {
                     grown::report(dir, runs)?;
                 }
@@ -142,47 +128,14 @@ fn main() -> ExitCode {
             calls,
         }) => {
             let length = Duration::from_secs(seconds.unwrap_or(minutes * 60));
-            within_a_lab(|dir| evening::run_with(dir, length, calls, &options, &INTERRUPTED))
+            within_a_lab(|dir| evening::run(dir, length, calls, &options))
         }
-        Some(Part::Storage) => within_a_lab(|dir| run::run(dir, &INTERRUPTED)),
-        None => within_a_lab(|dir| calls::run(dir, cli.calls.into(), &INTERRUPTED)),
+        None => within_a_lab(|dir| demo::run(dir, cli.calls.into())),
     };
-    match outcome {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            if signals::are_cleaning_up() {
-                // The thread that received the signal is cleaning up and will end this process.
-                pause(Duration::from_secs(60));
-            }
-            eprintln!("holdfast-demo: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    exit_code("holdfast-demo", outcome)
 }
 
 fn within_a_lab(course: impl FnOnce(&Path) -> Result<bool>) -> Result<bool> {
-    run::preflight()?;
-    let dir = temporary_directory()?;
-    let lab = dir.clone();
-    signals::clean_up_at_signals(move || {
-        INTERRUPTED.store(true, Ordering::Relaxed);
-        eprintln!("interrupted; taking the lab down");
-        if lab.join("lab.json").exists()
-            && let Err(error) = take_down(&lab, false)
-        {
-            eprintln!("holdfast-demo: taking down {}: {error:#}", lab.display());
-        }
-        remove_directory(&lab);
-    })?;
-    let outcome = course(&dir);
-    if !signals::are_cleaning_up() {
-        remove_directory(&dir);
-    }
-    outcome
-}
-
-/// Removes the lab's directory. It stays if it is not empty, for example because a user has put files there.
-fn remove_directory(dir: &Path) {
-    drop(std::fs::remove_dir(dir));
+    workload::preflight()?;
+    in_temporary_directory(course)
 }

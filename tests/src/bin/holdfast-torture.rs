@@ -1,16 +1,14 @@
 //! `holdfast-torture` runs random file operations on its own cluster under random faults, and compares the results with
 //! a model. It removes the cluster afterwards, also after an error or an interrupt.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::{Parser, Subcommand};
-use holdfast_tests::clock::pause;
-use holdfast_tests::lab::take_down::take_down;
-use holdfast_tests::lab::{Lab, LabOptions, temporary_directory};
-use holdfast_tests::signals;
+use holdfast_tests::lab::LabOptions;
+use holdfast_tests::lab::program::{exit_code, in_temporary_directory, own_program, with_lab};
 use holdfast_tests::torture::course::{CLASSES, Course, Figures};
 use holdfast_tests::torture::place::Place;
 use holdfast_tests::torture::work::{self, Kind};
@@ -64,24 +62,14 @@ fn main() -> ExitCode {
         Some(Part::Work { kind, seed, place }) => work::run(*kind, *seed, place),
         None => torture(&cli),
     };
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            if signals::are_cleaning_up() {
-                // The thread that received the signal is cleaning up and will end this process.
-                pause(Duration::from_secs(60));
-            }
-            eprintln!("{error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    exit_code("holdfast-torture", outcome.map(|()| true))
 }
 
 fn torture(cli: &Cli) -> Result<()> {
     let seed = cli.seed.unwrap_or_else(|| rand::random_range(0..1_000_000));
     let drawn = CLASSES[(seed % CLASSES.len() as u64) as usize];
     let course = Course {
-        program: std::env::current_exe().context("locating this executable")?,
+        program: own_program()?,
         seed,
         class: CLASSES
             .into_iter()
@@ -96,7 +84,7 @@ fn torture(cli: &Cli) -> Result<()> {
     );
     let figures = match &cli.on {
         Some(directory) => course.on_directory(directory),
-        None => in_a_lab(&course),
+        None => in_temporary_directory(|dir| in_a_lab(dir, &course)),
     }?;
     let Figures {
         operations,
@@ -110,33 +98,16 @@ fn torture(cli: &Cli) -> Result<()> {
     Ok(())
 }
 
-fn in_a_lab(course: &Course) -> Result<Figures> {
-    let dir = temporary_directory()?;
-    let lab_dir = dir.clone();
-    signals::clean_up_at_signals(move || {
-        eprintln!("interrupted; taking the lab down");
-        if lab_dir.join("lab.json").exists()
-            && let Err(error) = take_down(&lab_dir, false)
-        {
-            eprintln!("holdfast-torture: taking down {}: {error:#}", lab_dir.display());
-        }
-        drop(std::fs::remove_dir(&lab_dir));
-    })?;
-    let lab = Lab::up(LabOptions {
-        dir: Some(dir.clone()),
+fn in_a_lab(dir: &Path, course: &Course) -> Result<Figures> {
+    let options = LabOptions {
         // This holds minutes of the workload. No node may fall behind the log in this test.
         log_mib: 1024,
         ..LabOptions::default()
+    };
+    let mut figures = Figures::default();
+    with_lab(dir, options, |lab| {
+        figures = course.on_lab(lab, |what| println!("  {what}"))?;
+        Ok(true)
     })?;
-    let outcome = course.on_lab(&lab, |what| println!("  {what}"));
-    if signals::are_cleaning_up() {
-        std::mem::forget(lab);
-        return outcome;
-    }
-    if outcome.is_err() {
-        eprintln!("{}", lab.log_tails(25));
-    }
-    lab.down(false).context("taking the lab down")?;
-    drop(std::fs::remove_dir(&dir));
-    outcome
+    Ok(figures)
 }

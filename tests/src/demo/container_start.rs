@@ -58,7 +58,7 @@ fn wait_settled(lab: &Lab, engines: &[Engine]) -> Result<usize> {
         let ready = lab
             .nodes()
             .iter()
-            .filter(|node| cluster_status::entry(&view, node.name())["could_take_over"] == true);
+            .filter(|node| cluster_status::could_take_over(&view, node.name()));
         let is_prepared = ready.count() == 2
             && engines
                 .iter()

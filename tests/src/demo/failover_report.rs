@@ -6,23 +6,22 @@ use std::fmt::Write as _;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
-use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
-use rustix::process::Signal;
 
-use super::calls::site::{self, Site, count_audible};
-use super::run::{FAILOVER_LIMIT, say, with_lab};
-use super::sampler::has_address;
+use super::site::{self, Site, count_audible};
 use crate::clock::{Deadline, now, pause, wait_for};
 use crate::containers;
-use crate::lab::{Lab, LabOptions, Node, net};
+use crate::faults::{Fault, media_server};
+use crate::lab::program::{say, with_lab};
+use crate::lab::{Lab, LabOptions, Node, cluster_status};
 use crate::phones::Call;
-use crate::process::{ProcessId, wait_child};
+use crate::workload::FAILOVER_LIMIT;
+use crate::workload::sampler::has_address;
 
 const OUTAGE: Duration = Duration::from_millis(1300);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
@@ -59,6 +58,22 @@ impl Row {
         }
     }
 
+    /// Returns the fault for this run, or `None` if the row has a measurement of its own.
+    fn fault(self, run: u32) -> Option<Fault> {
+        match self {
+            Self::Cut => Some(Fault::Cut),
+            Self::Crash => Some(Fault::KillDaemon("holdfast")),
+            Self::Switchover => Some(Fault::Switchover),
+            // The runs alternate between links that lose their carrier and a switch that drops the frames.
+            Self::Outage => Some(Fault::Outage {
+                is_silent: run.is_multiple_of(2),
+                length: OUTAGE,
+            }),
+            Self::Hang => Some(Fault::HungMediaServer),
+            Self::Containers | Self::Grown => None,
+        }
+    }
+
     fn moves_role(self) -> bool {
         !matches!(self, Self::Outage | Self::Hang)
     }
@@ -76,28 +91,24 @@ type Samples = BTreeMap<Row, Vec<Duration>>;
 impl Report {
     /// Prints the table. A missed target is marked there; only a failed recovery is an error. `Row::Grown` has its own
     /// table, which `bench::grown::report` prints.
-    pub fn run(&self, dir: &Path, interrupted: &AtomicBool) -> Result<bool> {
+    pub fn run(&self, dir: &Path) -> Result<bool> {
         let began = now();
         let progress = |text: &str| say(began, text);
-        let in_dir = |options| LabOptions {
-            dir: Some(dir.to_owned()),
-            ..options
-        };
         let (mut service, mut silence) = (Samples::new(), Samples::new());
         let (faults, mut stack) = (Vec::from_iter(self.faults()), String::new());
         let has_calls = self.calls > 0 && !faults.is_empty();
         if has_calls {
-            super::calls::preflight()?;
+            super::preflight()?;
         }
         if faults.iter().any(|row| *row != Row::Hang) {
-            with_lab(in_dir(LabOptions::default()), interrupted, |lab| {
+            with_lab(dir, LabOptions::default(), |lab| {
                 service = self.measure_service(lab, &progress)?;
                 Ok(true)
             })?;
         }
         if has_calls {
             progress(&format!("starting the Kamailio profile and {} calls", self.calls));
-            with_lab(in_dir(site::lab_options()), interrupted, |lab| {
+            with_lab(dir, site::lab_options(), |lab| {
                 silence = self.measure_silence(lab, &progress)?;
                 Ok(true)
             })?;
@@ -106,8 +117,8 @@ impl Report {
             stack = format!("skipped: the 17 containers, because {}\n", containers::NO_COMPOSE);
         } else if self.rows.contains(&Row::Containers) {
             with_lab(
-                in_dir(LabOptions::default().env("PATH", &containers::engine::path())),
-                interrupted,
+                dir,
+                LabOptions::default().env("PATH", &containers::engine::path()),
                 |lab| {
                     let (agent, bare) = super::container_start::measure(lab, self.runs, &progress)?;
                     stack = stack_table(median(&agent), median(&bare));
@@ -129,23 +140,31 @@ impl Report {
             .filter(|row| !matches!(row, Row::Containers | Row::Grown))
     }
 
-    fn each_run(&self) -> impl Iterator<Item = (u32, Row)> {
-        (1..=self.runs).flat_map(|run| self.faults().map(move |row| (run, row)))
+    fn each_run(&self) -> impl Iterator<Item = (u32, Row, Fault)> {
+        (1..=self.runs).flat_map(move |run| {
+            self.rows
+                .iter()
+                .filter_map(move |row| Some((run, *row, row.fault(run)?)))
+        })
     }
 
     fn measure_service(&self, lab: &Lab, progress: &dyn Fn(&str)) -> Result<Samples> {
         let mut samples = Samples::new();
-        for (run, row) in self.each_run().filter(|(_, row)| *row != Row::Hang) {
+        for (run, row, fault) in self.each_run().filter(|(_, row, _)| *row != Row::Hang) {
             let active = lab.node(&wait_redundant(lab)?);
             steady(if row == Row::Outage { 3 * STEADY } else { STEADY });
-            let fault = Fault::cause(row, run, lab, active)?;
             let candidates = if row.moves_role() {
                 lab.others(active.name())
             } else {
                 vec![active]
             };
-            let took = first_service(lab, &candidates).context(row.describe().0)? - fault.counts_from;
-            fault.repair(lab, active)?;
+            let began = now();
+            let took = fault.inject_and(lab, active, || {
+                // The recovery from an outage is measured from its end.
+                let counts_from = if row == Row::Outage { now() } else { began };
+                Ok(first_service(lab, &candidates).context(row.describe().0)? - counts_from)
+            })?;
+            fault.undo(lab, active)?;
             progress(&format!(
                 "run {run}: {}: VIP and synced write after {took:.3?}",
                 row.describe().0
@@ -159,7 +178,7 @@ impl Report {
         let site = Site::new(lab)?;
         let calls = site.start_calls(self.calls)?;
         let (mut samples, mut media_server_started) = (Samples::new(), now());
-        for (run, row) in self.each_run() {
+        for (run, row, fault) in self.each_run() {
             let name = row.describe().0;
             let active = lab.node(&site.wait_redundant()?);
             let grace_left = MEDIA_SERVER_GRACE.saturating_sub(media_server_started.elapsed());
@@ -169,22 +188,24 @@ impl Report {
                 STEADY
             });
             let media_server = media_server(active)?;
-            let fault = Fault::cause(row, run, lab, active)?;
-            if row == Row::Outage {
-                pause(STEADY);
-                ensure!(media_server.alive(), "{name}: the PBX was killed");
-            } else {
-                // Until the old process is out of service, audio may still come from it.
-                wait_for("the old media server to be out of service", FAILOVER_LIMIT, || {
-                    Ok((row == Row::Cut || !media_server.alive()).then_some(()))
-                })?;
-                pause(Duration::from_millis(100));
-            }
-            let longest = longest_silence(&calls, fault.began).context(name)?;
+            let began = now();
+            let longest = fault.inject_and(lab, active, || {
+                if row == Row::Outage {
+                    pause(STEADY);
+                    ensure!(media_server.alive(), "{name}: the PBX was killed");
+                } else {
+                    // Until the old process is out of service, audio may still come from it.
+                    wait_for("the old media server to be out of service", FAILOVER_LIMIT, || {
+                        Ok((row == Row::Cut || !media_server.alive()).then_some(()))
+                    })?;
+                    pause(Duration::from_millis(100));
+                }
+                longest_silence(&calls, began).context(name)
+            })?;
             if row != Row::Outage {
                 media_server_started = now();
             }
-            fault.repair(lab, active)?;
+            fault.undo(lab, active)?;
             progress(&format!("run {run}: {name}: silence of {longest:.3?}"));
             samples.entry(row).or_default().push(longest);
         }
@@ -200,70 +221,8 @@ fn steady(least: Duration) {
 fn wait_redundant(lab: &Lab) -> Result<String> {
     wait_for("two ready standbys", FAILOVER_LIMIT, || {
         let active = lab.wait_active(FAILOVER_LIMIT)?;
-        let view = lab.status()?;
-        let is_ready = |node: &&Node| crate::lab::cluster_status::entry(&view, node.name())["could_take_over"] == true;
-        Ok(lab.others(&active).iter().all(is_ready).then_some(active))
+        Ok(cluster_status::is_redundant(&lab.status()?, &active).then_some(active))
     })
-}
-
-fn media_server(node: &Node) -> Result<ProcessId> {
-    let mut processes = node.netns().processes().into_iter();
-    let found = processes.find(|process| process.name == "rtpengine");
-    Ok(found.context("rtpengine is not running")?.id)
-}
-
-struct Fault {
-    row: Row,
-    began: Instant,
-    /// The time from which the recovery is measured: the beginning of the fault, or the end of an outage.
-    counts_from: Instant,
-    switchover: Option<Child>,
-}
-
-impl Fault {
-    fn cause(row: Row, run: u32, lab: &Lab, active: &Node) -> Result<Self> {
-        let process = match row {
-            Row::Crash => Some(active.daemon("holdfast").context("the daemon is not running")?.id),
-            Row::Hang => Some(media_server(active)?),
-            _ => None,
-        };
-        let (began, mut switchover) = (now(), None);
-        match row {
-            Row::Cut => net::cut(lab.id(), active.name())?,
-            Row::Crash | Row::Hang => {
-                let signal = if row == Row::Crash { Signal::KILL } else { Signal::STOP };
-                process.map(|process| process.signal(signal)).transpose()?;
-            }
-            Row::Switchover | Row::Containers | Row::Grown => {
-                let mut command = active.command("holdfast")?;
-                switchover = Some(
-                    command
-                        .args(["switchover", "--no-wait"])
-                        .stdout(Stdio::null())
-                        .spawn()?,
-                );
-            }
-            // The runs alternate between links that lose their carrier and a switch that drops the frames.
-            Row::Outage => crate::faults::outage(lab, active.name(), run.is_multiple_of(2), OUTAGE)?,
-        }
-        Ok(Self {
-            row,
-            began,
-            counts_from: if row == Row::Outage { now() } else { began },
-            switchover,
-        })
-    }
-
-    fn repair(self, lab: &Lab, former: &Node) -> Result<()> {
-        if let Some(mut command) = self.switchover {
-            wait_child(&mut command, FAILOVER_LIMIT)?;
-        }
-        match self.row {
-            Row::Cut => net::heal(lab.id()),
-            Row::Crash => former.start().map(drop),
-            Row::Switchover | Row::Outage | Row::Hang | Row::Containers | Row::Grown => Ok(()),
-        }
-    }
 }
 
 /// Returns the earliest time at which one of these nodes held the VIP and had completed a synced write.

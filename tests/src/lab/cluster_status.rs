@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
+use super::names::NODES;
 use super::node::Node;
 use crate::process::ProcessInfo;
 
@@ -78,6 +79,20 @@ pub fn active(view: &Value) -> Option<&str> {
 pub fn entry<'a>(view: &'a Value, node: &str) -> &'a Value {
     let nodes = view["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
     nodes.iter().find(|entry| entry["name"] == node).unwrap_or(&Value::Null)
+}
+
+pub fn could_take_over(view: &Value, node: &str) -> bool {
+    entry(view, node)["could_take_over"] == true
+}
+
+/// Returns whether both nodes other than `active` could take over.
+pub fn is_redundant(view: &Value, active: &str) -> bool {
+    NODES.iter().all(|node| *node == active || could_take_over(view, node))
+}
+
+/// Returns whether the first unit of a node has this state, such as `healthy`.
+pub fn unit_is(view: &Value, node: &str, state: &str) -> bool {
+    entry(view, node)["units"][0]["state"] == state
 }
 
 /// Returns whether a node's status entry shows that it holds the VIP.

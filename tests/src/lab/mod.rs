@@ -16,6 +16,7 @@ pub mod net;
 pub mod netns;
 pub mod node;
 pub mod options;
+pub mod program;
 pub mod router;
 pub mod state;
 pub mod take_down;

@@ -97,6 +97,13 @@ impl Node {
             .kill_all(DEATH_LIMIT, || mounts::abort_below(&self.files.dir))
     }
 
+    /// Kills the node and deletes its store, as if its disk had been replaced.
+    pub fn lose_store(&self) -> Result<()> {
+        self.kill()?;
+        let store = self.files.dir.join("store");
+        fs::remove_dir_all(&store).with_context(|| format!("removing {}", store.display()))
+    }
+
     pub fn pause(&self) -> Result<()> {
         self.netns.signal_all(Signal::STOP).map(drop)
     }
@@ -132,6 +139,12 @@ impl Node {
         let noted = self.noted_daemons().ok()?;
         let mut alive = noted.iter().filter(|daemon| daemon.name == name && daemon.id.alive());
         alive.next_back().and_then(|daemon| ProcessInfo::read(daemon.id.pid))
+    }
+
+    pub fn processes_named(&self, name: &str) -> Vec<ProcessId> {
+        let processes = self.netns.processes().into_iter();
+        let named = processes.filter(|process| process.name == name);
+        named.map(|process| process.id).collect()
     }
 
     /// Returns whether the daemon is running. If it is exiting, this waits until it is gone, since it still holds its

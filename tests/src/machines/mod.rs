@@ -20,7 +20,7 @@ pub use image::{extend as extend_image, suite};
 pub use machine::Machine;
 
 use crate::clock::wait_for;
-use crate::lab::{mounts, netns::Netns, options::find_binaries};
+use crate::lab::{cluster_status, mounts, netns::Netns, options::find_binaries};
 use crate::process::{self, run_ok};
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -240,12 +240,8 @@ impl Machines {
             let Some(name) = status["active"].as_str().filter(|name| *name != former) else {
                 return Ok(None);
             };
-            let nodes = status["nodes"].as_array().context("a status has nodes")?;
-            let node = nodes
-                .iter()
-                .find(|node| node["name"] == name)
-                .context("the active node is one")?;
-            let well = node["vip"] == true && node["units"][0]["state"] == "healthy";
+            let well = cluster_status::entry(&status, name)["vip"] == true
+                && cluster_status::unit_is(&status, name, "healthy");
             Ok(well.then_some(self.get(name)?))
         })
     }

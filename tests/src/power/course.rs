@@ -18,26 +18,23 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::cut::Cut;
 use super::figures::Figures;
-use super::ledger::Ledger;
-use super::load::{UNITS, units};
-use super::look::Seen;
+use super::look::{LOOK_LIMIT, look_with};
 use super::site_loss::SiteLoss;
 use crate::clock::{now, pause, wait_for};
-use crate::demo::client::{Client, Endpoint, psql};
-use crate::demo::postgresql::programs;
-use crate::demo::run::{prepare_database, say};
-use crate::demo::sampler::Watcher;
-use crate::demo::verify;
 use crate::lab::disk::FileSystem;
+use crate::lab::program::{say, with_lab};
 use crate::lab::{Lab, LabOptions};
-use crate::process::{run, run_ok, run_with_input};
-use crate::signals::Interrupt;
+use crate::process::run_with_input;
+use crate::workload::client::{Client, Endpoint};
+use crate::workload::ledger::Ledger;
+use crate::workload::sampler::Watcher;
+use crate::workload::{prepare_database, service, verify};
 
+/// The units that write files, besides PostgreSQL.
+const UNITS: [&str; 2] = ["calls", "records"];
 /// The time limit for the service to resume after the power returns.
 const BACK_LIMIT: Duration = Duration::from_secs(60);
 const UP_TO_DATE_LIMIT: Duration = Duration::from_secs(120);
-/// The time limit for reading all files of the workload.
-const LOOK_LIMIT: Duration = Duration::from_secs(120);
 const CHECK_EVERY: u32 = 5;
 /// After so many cuts, one more hits a node during its resync.
 const SITE_LOSS_EVERY: u32 = 3;
@@ -51,19 +48,18 @@ const STORY: usize = 8;
 pub struct Course {
     pub cuts: u32,
     pub seed: u64,
-    /// The program that has the hidden subcommands `unit`, `load`, `look`, `remove` and `watch`.
+    /// The program that has the hidden subcommands `unit`, `look`, `remove` and `watch`.
     pub program: PathBuf,
     /// The directory of the daemons' binaries, if they are not in the same directory as the program.
     pub binaries: Option<PathBuf>,
 }
 
 impl Course {
-    /// Runs the test in a new lab in `dir`. Prints each cut, and a summary at the end. After an interrupt, the signal
-    /// handler takes the lab down instead of this function.
+    /// Runs the test in a new lab in `dir`. Prints each cut, and a summary at the end.
     ///
     /// # Errors
     /// Fails if a guarantee is violated or the cluster does not recover. The error lists the preceding cuts.
-    pub fn run(&self, dir: &Path, interrupt: &Interrupt) -> Result<()> {
+    pub fn run(&self, dir: &Path) -> Result<bool> {
         let began = now();
         let mut random = StdRng::seed_from_u64(self.seed);
         let disks = file_systems(&mut random);
@@ -77,39 +73,24 @@ impl Course {
                 disks.map(FileSystem::name).join(", ")
             ),
         );
+        let mut units = vec![service::database(&self.program)?];
+        units.extend(UNITS.map(|name| service::writer(&self.program, name, "")));
         let options = LabOptions {
-            dir: Some(dir.to_owned()),
-            units: units(&self.program)?,
+            units: service::tables(units)?,
             binaries: self.binaries.clone(),
+            wait: BACK_LIMIT,
             ..LabOptions::default()
         };
-        let step = interrupt.step()?;
-        let lab = Lab::up_without_waiting(&options.with_disks(disks))?;
-        drop(step);
-        let outcome = self.on(&lab, random, began, interrupt);
-        let Ok(_step) = interrupt.step() else {
-            std::mem::forget(lab);
-            return outcome;
-        };
-        if outcome.is_err() {
-            eprintln!("{}", lab.log_tails(40));
-        }
-        let down = lab.down(false);
-        outcome?;
-        down.context("taking the lab down")
+        with_lab(dir, options.with_disks(disks), |lab| {
+            self.on(lab, random, began).map(|()| true)
+        })
     }
 
-    fn on(&self, lab: &Lab, random: StdRng, began: Instant, interrupt: &Interrupt) -> Result<()> {
-        lab.wait_ready(BACK_LIMIT)?;
-        let endpoint = Endpoint {
-            netns: lab.client_netns(),
-            vip: lab.vip(),
-        };
-        prepare_database(lab, &endpoint)?;
+    fn on(&self, lab: &Lab, random: StdRng, began: Instant) -> Result<()> {
+        let endpoint = prepare_database(lab)?;
         let watcher = Watcher::start(&self.program, lab.dir())?;
         let mut run = Run {
             course: self,
-            interrupt,
             lab,
             random,
             client: Client::start(endpoint.clone()),
@@ -131,7 +112,7 @@ impl Course {
             run.told(),
             seen.violations.join("\n")
         );
-        run.amcheck()?;
+        verify::amcheck(lab)?;
         let transactions = run.client.acks().len();
         let summary = run.figures.summary(self.seed, transactions, run.ledger.totals());
         println!(
@@ -154,7 +135,6 @@ fn file_systems(random: &mut StdRng) -> [FileSystem; 3] {
 
 struct Run<'a> {
     course: &'a Course,
-    interrupt: &'a Interrupt,
     lab: &'a Lab,
     random: StdRng,
     client: Client,
@@ -174,14 +154,13 @@ impl Run<'_> {
                     .with_context(|| format!("the cut during a resync after cut {number}"))?;
             }
         }
-        self.check()
+        verify::replicas(self.lab).into_result()
     }
 
     fn lose_site(&mut self) -> Result<()> {
         let active = self.lab.node(&self.lab.wait_active(BACK_LIMIT)?);
         let loss = SiteLoss {
             lab: self.lab,
-            interrupt: self.interrupt,
             program: &self.course.program,
             active,
             standby: self.lab.others(active.name())[self.random.random_range(0..2)],
@@ -219,14 +198,11 @@ impl Run<'_> {
         self.put_in_order()?;
         pause(Duration::from_millis(self.random.random_range(0..100)));
         let (transactions, totals) = (self.client.acks().len(), self.ledger.totals());
-        let struck = {
-            let _step = self.interrupt.step()?;
-            cut.strike(self.lab, &mut self.random)?
-        };
+        let struck = cut.strike(self.lab, &mut self.random)?;
         pause(cut.off);
         let back = if cut.leaves_a_majority() {
-            let first = self.first_commit_after(struck.silent)? + (struck.silent - struck.began);
-            cut.end(self.lab, self.interrupt)?;
+            let first = self.client.wait_commit_after(struck.silent, BACK_LIMIT)? + (struck.silent - struck.began);
+            cut.end(self.lab)?;
             self.figures.note(&cut, first);
             first
         } else {
@@ -236,12 +212,12 @@ impl Run<'_> {
             self.ledger.excuse_received();
             let back = now();
             self.nothing_acknowledged(struck.gone, back)?;
-            let returned = cut.end(self.lab, self.interrupt)?;
-            let first = self.first_commit_after(returned)?;
+            let returned = cut.end(self.lab)?;
+            let first = self.client.wait_commit_after(returned, BACK_LIMIT)?;
             self.figures.note(&cut, first);
             first
         };
-        self.reckon(number)?;
+        self.verify(number)?;
         say(
             self.began,
             &format!(
@@ -260,15 +236,6 @@ impl Run<'_> {
             ),
         );
         Ok(())
-    }
-
-    fn first_commit_after(&self, moment: Instant) -> Result<Duration> {
-        // Use the first commit after `moment`, not the latest one at the time of polling.
-        wait_for("a commit after the power cut", BACK_LIMIT, || {
-            let acks = self.client.acks();
-            let first = acks.get(acks.partition_point(|ack| ack.at <= moment));
-            Ok(first.map(|ack| ack.at - moment))
-        })
     }
 
     fn nothing_acknowledged(&self, gone: Instant, back: Instant) -> Result<()> {
@@ -300,24 +267,17 @@ impl Run<'_> {
     }
 
     fn read_notes(&mut self) -> Result<()> {
-        for node in self.lab.nodes() {
-            for unit in UNITS {
-                self.ledger.read(&node.dir().join(format!("{unit}.notes")))?;
-            }
-        }
-        Ok(())
+        UNITS.iter().try_for_each(|unit| self.ledger.read(self.lab, unit))
     }
 
     /// Verifies that everything acknowledged is present on the node that is now active.
-    fn reckon(&mut self, number: u32) -> Result<()> {
+    fn verify(&mut self, number: u32) -> Result<()> {
         self.lab.wait_all_up_to_date(UP_TO_DATE_LIMIT)?;
         let active = self.lab.wait_active(BACK_LIMIT)?;
         let mount = self.lab.node(&active).mnt();
         self.read_notes()?;
         let acks = self.client.acks();
-        let mut look = Command::new(&self.course.program);
-        let said = run_ok(look.arg("look").arg(&mount), LOOK_LIMIT)?;
-        let seen: Seen = serde_json::from_str(&said).context("parsing the list of files")?;
+        let seen = look_with(&self.course.program, &mount)?;
         let mut broken = self.ledger.judge(&seen);
         let transactions = verify::transactions(&self.endpoint, &acks);
         if !transactions.holds {
@@ -326,7 +286,7 @@ impl Run<'_> {
         ensure!(broken.is_empty(), "as {active} shows it:\n  {}", broken.join("\n  "));
         self.remove_old(&mount)?;
         if number.is_multiple_of(CHECK_EVERY) {
-            self.check()?;
+            verify::replicas(self.lab).into_result()?;
         }
         Ok(())
     }
@@ -339,27 +299,6 @@ impl Run<'_> {
         let said = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "removing old files: {}", said.trim());
         self.ledger.removed(old);
-        Ok(())
-    }
-
-    /// Verifies that the three replicas are identical.
-    fn check(&self) -> Result<()> {
-        let replicas = verify::replicas(self.lab);
-        ensure!(replicas.holds, "{}", replicas.sentence);
-        Ok(())
-    }
-
-    /// Verifies PostgreSQL's tables and indexes with `pg_amcheck`.
-    fn amcheck(&self) -> Result<()> {
-        let mut extension = psql(&self.endpoint)?;
-        extension.args(["-c", "CREATE EXTENSION IF NOT EXISTS amcheck"]);
-        run_ok(&mut extension, LOOK_LIMIT)?;
-        let mut amcheck = self.lab.client_command(programs()?.join("pg_amcheck"))?;
-        let host = self.endpoint.vip.to_string();
-        amcheck.args(["--heapallindexed", "-h", &host, "-U", "postgres", "-d", "postgres"]);
-        let output = run(&mut amcheck, LOOK_LIMIT)?;
-        let said = String::from_utf8_lossy(&output.stdout);
-        ensure!(output.status.success(), "pg_amcheck: {}", said.trim());
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use crate::clock::{now, pause};
 use crate::lab::Lab;
 use crate::lab::disk::{Cache, Disk};
-use crate::signals::Interrupt;
+use crate::signals::before_cleaning_up;
 
 /// A delay longer than the time for which two nodes wait for the third after an unclean shutdown
 /// (`timers.forgetful_wait_ms`, 10 s by default).
@@ -96,6 +96,7 @@ impl Cut {
     /// Cuts the power in three steps. The network goes first, so that no message leaves a dying node. The disks go
     /// next, in the middle of any I/O. The processes are killed last, when they can no longer affect anything.
     pub fn strike(&self, lab: &Lab, random: &mut StdRng) -> Result<Struck> {
+        let _step = before_cleaning_up()?;
         let began = now();
         lab.cut_together(&self.nodes)?;
         for (name, cache) in self.nodes.iter().zip(&self.caches) {
@@ -112,22 +113,22 @@ impl Cut {
     }
 
     /// Restores the power, to the last node only after the delay `late`. Returns the time at which restoring began.
-    pub fn end(&self, lab: &Lab, interrupt: &Interrupt) -> Result<Instant> {
+    pub fn end(&self, lab: &Lab) -> Result<Instant> {
         let (last, others) = self.nodes.split_last().context("a cut of no node")?;
         let began = now();
         let together = if self.late.is_zero() { &self.nodes[..] } else { others };
-        boot(lab, together, interrupt)?;
+        boot(lab, together)?;
         if !self.late.is_zero() {
             pause(self.late);
-            boot(lab, std::slice::from_ref(last), interrupt)?;
+            boot(lab, std::slice::from_ref(last))?;
         }
         Ok(began)
     }
 }
 
 /// Restores all networks and disks before it starts any daemon, to imitate machines that boot at the same time.
-fn boot(lab: &Lab, names: &[String], interrupt: &Interrupt) -> Result<()> {
-    let _step = interrupt.step()?;
+fn boot(lab: &Lab, names: &[String]) -> Result<()> {
+    let _step = before_cleaning_up()?;
     for name in names {
         lab.reboot_network(name)?;
         Disk::of(lab.find(name)?.files())

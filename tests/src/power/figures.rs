@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::cut::Cut;
-use super::ledger::Totals;
 use crate::lab::disk::Cache;
+use crate::workload::ledger::Totals;
 
 /// The times to the first commit for each kind of cut, and how often a disk's write cache was kept, lost or torn.
 #[derive(Debug, Default)]

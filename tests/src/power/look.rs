@@ -1,32 +1,26 @@
 //! Reads and verifies the workload's files on a mount. This runs as a separate process, which can be abandoned if the
 //! mount hangs, and which leaves no file open in the program that cuts the power.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
-use serde::{Deserialize, Serialize};
 
-use super::load::{RECORDINGS, RECORDS, SETTING, setting_in};
-use crate::demo::pattern::Pattern;
+use crate::process::run_ok;
+use crate::workload::ledger::{Found, RECORDINGS, Seen};
+use crate::workload::pattern::version_in;
+use crate::workload::writers::{RECORDS, SETTING, SETTING_BYTES};
 
-/// The files that were found, by their paths relative to the mount.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Seen {
-    pub files: BTreeMap<String, Found>,
-    /// The version number in the settings file, which the workload keeps replacing. It is `None` if that file is
-    /// missing or not intact.
-    pub setting: Option<u64>,
-}
+/// The time limit for reading or removing the files of the workload.
+pub(super) const LOOK_LIMIT: Duration = Duration::from_secs(120);
 
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Found {
-    pub length: u64,
-    /// The offset of the first byte that differs from the expected contents.
-    pub wrong: Option<u64>,
+/// Runs `look` as a subcommand of `program`, and returns its result.
+pub(super) fn look_with(program: &Path, root: &Path) -> Result<Seen> {
+    let said = run_ok(Command::new(program).arg("look").arg(root), LOOK_LIMIT)?;
+    serde_json::from_str(&said).context("parsing the list of files")
 }
 
 /// Reads all files of the workload, and prints the result as one line of JSON.
@@ -40,34 +34,18 @@ pub fn look(root: &Path) -> Result<()> {
                 .file_name();
             let name = name.to_string_lossy();
             if !name.starts_with(SETTING) {
-                let found = found(&path.join(&*name), &name)?;
+                let found = Found::read(&path.join(&*name))?;
                 seen.files.insert(format!("{directory}/{name}"), found);
             }
         }
     }
     seen.setting = match fs::read(root.join(RECORDS).join(SETTING)) {
-        Ok(bytes) => setting_in(&bytes),
+        Ok(bytes) => version_in(&bytes, SETTING_BYTES),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(error).context("reading the setting"),
     };
     println!("{}", serde_json::to_string(&seen)?);
     Ok(())
-}
-
-fn found(path: &Path, name: &str) -> Result<Found> {
-    let file = File::open(path).with_context(|| format!("opening {}", path.display()))?;
-    let (pattern, mut buffer, mut at) = (Pattern::of(name), vec![0; 256 << 10], 0);
-    let mut wrong = None;
-    loop {
-        let length = file
-            .read_at(&mut buffer, at)
-            .with_context(|| format!("reading {} at {at}", path.display()))?;
-        if length == 0 {
-            return Ok(Found { length: at, wrong });
-        }
-        wrong = wrong.or_else(|| pattern.first_difference(at, &buffer[..length]));
-        at += length as u64;
-    }
 }
 
 /// Removes the files that are listed on standard input, one per line, and syncs their directories.

@@ -2,14 +2,12 @@
 //! workload. A node that loses power loses its page cache, and may lose unflushed data in its disk's cache.
 //! Acknowledged data must be present afterwards; `course` states the exact guarantees.
 //!
-//! `load` writes and notes each acknowledgement, `cut` cuts and restores the power, `look` reads the files, and
-//! `ledger` compares them with the notes. `course` repeats these steps, and `figures` collects the statistics.
+//! `cut` cuts and restores the power, `look` reads the files, and the workload's ledger compares them with what was
+//! acknowledged. `course` repeats these steps, and `figures` collects the statistics.
 //! `site_loss` cuts the power of a node during its resync, and recovers from that node alone.
 
 pub mod course;
 pub mod cut;
 pub mod figures;
-pub mod ledger;
-pub mod load;
 pub mod look;
 mod site_loss;

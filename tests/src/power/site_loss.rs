@@ -14,13 +14,13 @@ use rand::rngs::StdRng;
 use toml::Table;
 
 use super::cut::Cut;
-use super::ledger::Ledger;
-use super::look::Seen;
+use super::look::look_with;
 use crate::clock::{pause, wait_for};
 use crate::lab::disk::{Cache, Disk};
 use crate::lab::{Lab, Node};
 use crate::process::{run_ok, run_with_input};
-use crate::signals::Interrupt;
+use crate::signals::before_cleaning_up;
+use crate::workload::ledger::Ledger;
 
 const LIMIT: Duration = Duration::from_secs(120);
 /// A file that is overwritten as a whole with one letter. Three versions of it are more than the log holds.
@@ -33,7 +33,6 @@ const STOPPED_WITHIN_MS: u64 = 2500;
 
 pub(super) struct SiteLoss<'a> {
     pub(super) lab: &'a Lab,
-    pub(super) interrupt: &'a Interrupt,
     /// The program that has the subcommand `look`.
     pub(super) program: &'a Path,
     pub(super) active: &'a Node,
@@ -53,7 +52,7 @@ impl SiteLoss<'_> {
         let identity = || fs::read_to_string(store.join("identity"));
         let first = self.cut_power(random)?;
         NEW.into_iter().try_for_each(|letter| self.write_ballast(letter))?;
-        first.end(self.lab, self.interrupt)?;
+        first.end(self.lab)?;
         let before = identity()?;
         wait_for("the resync to begin", LIMIT, || {
             Ok((store.join("copying").exists() || identity()? != before).then_some(()))
@@ -64,7 +63,7 @@ impl SiteLoss<'_> {
         let directory = tempfile::tempdir_in(self.lab.dir())?;
         let copy = directory.path().join("store");
         {
-            let _step = self.interrupt.step()?;
+            let _step = before_cleaning_up()?;
             Disk::of(self.standby.files()).restore()?;
             run_ok(
                 Command::new("cp")
@@ -73,7 +72,7 @@ impl SiteLoss<'_> {
                 LIMIT,
             )?;
         }
-        second.end(self.lab, self.interrupt)?;
+        second.end(self.lab)?;
         let was_interrupted = copy.join("copying").exists();
         self.recover_and_export(&copy, &directory.path().join("exported"))
             .and_then(|()| self.judge(&directory.path().join("exported"), confirmed, was_interrupted))
@@ -98,7 +97,6 @@ impl SiteLoss<'_> {
             off: Duration::ZERO,
             late: Duration::ZERO,
         };
-        let _step = self.interrupt.step()?;
         cut.strike(self.lab, random)?;
         Ok(cut)
     }
@@ -126,9 +124,7 @@ impl SiteLoss<'_> {
     }
 
     fn judge(&self, exported: &Path, confirmed: &Ledger, was_interrupted: bool) -> Result<()> {
-        let said = run_ok(Command::new(self.program).arg("look").arg(exported), LIMIT)?;
-        let seen: Seen = serde_json::from_str(&said).context("parsing the list of files")?;
-        let broken = confirmed.judge(&seen);
+        let broken = confirmed.judge(&look_with(self.program, exported)?);
         ensure!(broken.is_empty(), "{}", broken.join("\n  "));
         let ballast = fs::read(exported.join(BALLAST)).context("reading the ballast")?;
         let is_version = |letter: u8| ballast == vec![letter; BALLAST_MIB << 20];

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use rustix::fd::BorrowedFd;
 use rustix::io::pread;
 
-use super::fault::{Fault, fault, wrong};
+use super::failure::{Failure, failure, wrong};
 
 const MAGIC: &[u8; 16] = b"\x89record of many\n";
 /// The size of a record's header: the magic, the writer's id, the record number, the payload length and a hash.
@@ -135,10 +135,10 @@ impl Appended {
     }
 
     /// Reads and checks the records from the current position to the end of the file.
-    pub(super) fn follow(&mut self, file: BorrowedFd<'_>) -> Result<(), Fault> {
+    pub(super) fn follow(&mut self, file: BorrowedFd<'_>) -> Result<(), Failure> {
         let mut buffer = vec![0; CHUNK];
         loop {
-            let read = pread(file, &mut buffer, self.seen.at).map_err(|errno| fault("pread", errno))?;
+            let read = pread(file, &mut buffer, self.seen.at).map_err(|errno| failure("pread", errno))?;
             let taken = self.take(&buffer[..read])?;
             self.seen.at += taken as u64;
             if taken == 0 {
@@ -149,7 +149,7 @@ impl Appended {
 
     /// Checks the records in `bytes`. Returns the number of bytes consumed, which includes torn records but not an
     /// incomplete record at the end.
-    fn take(&mut self, bytes: &[u8]) -> Result<usize, Fault> {
+    fn take(&mut self, bytes: &[u8]) -> Result<usize, Failure> {
         let mut at = 0;
         while at < bytes.len() {
             match parse(&bytes[at..]) {
@@ -169,7 +169,7 @@ impl Appended {
         Ok(at)
     }
 
-    fn own(&mut self, number: u64) -> Result<(), Fault> {
+    fn own(&mut self, number: u64) -> Result<(), Failure> {
         if number < self.seen.next || number >= self.written {
             wrong!(
                 "found this worker's record {number}; expected record {} of {}",
@@ -184,7 +184,7 @@ impl Appended {
 
     /// Checks that all of this writer's unseen records below the number `before` have an unknown outcome. Only such
     /// records may be missing.
-    fn all_open(&self, before: u64) -> Result<(), Fault> {
+    fn all_open(&self, before: u64) -> Result<(), Failure> {
         match (self.seen.next..before).find(|number| !self.open.contains(number)) {
             Some(number) => wrong!("this worker's record {number} of {} is not in the log", self.written),
             None => Ok(()),
@@ -192,7 +192,7 @@ impl Appended {
     }
 
     /// Checks that no acknowledged record is missing. Call this after `follow` has read the whole file.
-    pub(super) fn nothing_is_missing(&self) -> Result<(), Fault> {
+    pub(super) fn nothing_is_missing(&self) -> Result<(), Failure> {
         self.all_open(self.written)
     }
 }

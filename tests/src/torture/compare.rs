@@ -2,7 +2,7 @@
 
 use rustix::io::Errno;
 
-use super::fault::{Fault, fault, wrong};
+use super::failure::{Failure, failure, wrong};
 
 /// Returns true if each byte of `found` has its old or its new value, and the size is between the old and the new size.
 pub(super) fn mixed(before: &[u8], after: &[u8], found: &[u8]) -> bool {
@@ -12,16 +12,16 @@ pub(super) fn mixed(before: &[u8], after: &[u8], found: &[u8]) -> bool {
     sizes.contains(&found.len()) && found.iter().enumerate().all(fits)
 }
 
-pub(super) fn whole(call: &str, moved: Result<usize, Errno>, len: usize) -> Result<(), Fault> {
+pub(super) fn whole(call: &str, moved: Result<usize, Errno>, len: usize) -> Result<(), Failure> {
     match moved {
         Ok(moved) if moved == len => Ok(()),
         // A short count means that a later part of the request failed. Only another call would return the errno.
-        Ok(_) => Err(Fault::Lost(Errno::IO)),
-        Err(errno) => Err(fault(call, errno)),
+        Ok(_) => Err(Failure::Lost(Errno::IO)),
+        Err(errno) => Err(failure(call, errno)),
     }
 }
 
-pub(super) fn same(what: &str, at: usize, expected: &[u8], found: &[u8]) -> Result<(), Fault> {
+pub(super) fn same(what: &str, at: usize, expected: &[u8], found: &[u8]) -> Result<(), Failure> {
     if expected == found {
         return Ok(());
     }

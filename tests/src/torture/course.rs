@@ -12,8 +12,9 @@ use rustix::fs::{XattrFlags, lsetxattr};
 use super::work::Kind;
 use crate::clock::{Deadline, pause};
 use crate::faults::Faults;
-use crate::lab::{CheckVerdict, Lab};
+use crate::lab::Lab;
 use crate::process::wait_child;
+use crate::workload::verify;
 
 const BACK_LIMIT: Duration = Duration::from_secs(60);
 const UP_TO_DATE_LIMIT: Duration = Duration::from_secs(120);
@@ -77,12 +78,7 @@ impl Course {
         let figures = workers.finish()?;
         let count = count?;
         lab.wait_all_up_to_date(UP_TO_DATE_LIMIT)?;
-        let checked = lab.check()?;
-        ensure!(
-            checked.verdict == CheckVerdict::Same,
-            "`holdfast check`: {}",
-            checked.said
-        );
+        verify::replicas(lab).into_result()?;
         let figures = Figures {
             faults: count,
             ..figures
@@ -104,10 +100,9 @@ impl Course {
             lab.wait_all_up_to_date(UP_TO_DATE_LIMIT)?;
             let active = lab.wait_active(BACK_LIMIT)?;
             faults.pause(500, 4000);
-            let acts = faults.round(&active)?;
-            count += acts.len() as u64;
-            let told: Vec<String> = acts.iter().map(|act| act.told(&active)).collect();
-            say(&told.join(", then "));
+            let (injected, story) = faults.round(&active)?;
+            count += injected.len() as u64;
+            say(&story);
         }
         lab.wait_all_up_to_date(UP_TO_DATE_LIMIT)?;
         Ok(count)

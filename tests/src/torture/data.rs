@@ -12,7 +12,7 @@ use rustix::io::{Errno, pread, pwrite};
 use rustix::mm::ProtFlags;
 
 use super::compare::{mixed, same, whole};
-use super::fault::{Fault, fault, wrong};
+use super::failure::{Failure, failure, wrong};
 use super::mapping::Mapping;
 use super::place::{MOST_UNSYNCED, Place};
 use super::story::Story;
@@ -127,7 +127,7 @@ impl Data {
             let opened = open(directory.as_fd(), OFlags::CREATE).and_then(|files| {
                 ftruncate(&files.0, base)
                     .and_then(|()| fsync(&files.0))
-                    .map_err(|errno| fault("creating the file", errno))
+                    .map_err(|errno| failure("creating the file", errno))
                     .map(|()| files)
             });
             match opened {
@@ -146,8 +146,8 @@ impl Data {
                         story: Story::default(),
                     });
                 }
-                Err(Fault::Lost(_)) if place.fails_over() => {}
-                Err(fault) => anyhow::bail!("creating the file: {fault:?}"),
+                Err(Failure::Lost(_)) if place.fails_over() => {}
+                Err(failure) => anyhow::bail!("creating the file: {failure:?}"),
             }
         }
     }
@@ -265,7 +265,7 @@ impl Data {
         (model, grain)
     }
 
-    fn carry_out(&mut self, op: &Op, after: &[u8]) -> Result<(), Fault> {
+    fn carry_out(&mut self, op: &Op, after: &[u8]) -> Result<(), Failure> {
         let base = self.base;
         let place = |at: usize| base + at as u64;
         match *op {
@@ -287,7 +287,7 @@ impl Data {
             Op::ReadDirect { at, len } => self.compare(at, len, true),
             Op::MapRead { at, len } => self.map_read(at, len),
             Op::MapWrite { at, len } => self.map_write(at, &after[at..at + len]),
-            Op::Truncate { size } => ftruncate(&self.file, place(size)).map_err(|errno| fault("ftruncate", errno)),
+            Op::Truncate { size } => ftruncate(&self.file, place(size)).map_err(|errno| failure("ftruncate", errno)),
             Op::Allocate { at, len } => self.allocate(FallocateFlags::empty(), at, len),
             Op::AllocateKeepSize { at, len } => self.allocate(FallocateFlags::KEEP_SIZE, at, len),
             Op::Punch { at, len } => self.allocate(FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, at, len),
@@ -297,9 +297,9 @@ impl Data {
             }
             Op::Copy { from, to, len } => self.copy(from, to, len),
             Op::Seek { at } => self.seek(at),
-            Op::Sync => fsync(&self.file).map_err(|errno| fault("fsync", errno)),
-            Op::SyncData => fdatasync(&self.file).map_err(|errno| fault("fdatasync", errno)),
-            Op::Forget => fadvise(&self.file, 0, None, Advice::DontNeed).map_err(|errno| fault("fadvise", errno)),
+            Op::Sync => fsync(&self.file).map_err(|errno| failure("fsync", errno)),
+            Op::SyncData => fdatasync(&self.file).map_err(|errno| failure("fdatasync", errno)),
+            Op::Forget => fadvise(&self.file, 0, None, Advice::DontNeed).map_err(|errno| failure("fadvise", errno)),
             Op::Reopen { how } => {
                 (self.file, self.direct) = open(self.directory.as_fd(), how)?;
                 Ok(())
@@ -308,11 +308,11 @@ impl Data {
         }
     }
 
-    fn allocate(&self, how: FallocateFlags, at: usize, len: usize) -> Result<(), Fault> {
-        fallocate(&self.file, how, self.base + at as u64, len as u64).map_err(|errno| fault("fallocate", errno))
+    fn allocate(&self, how: FallocateFlags, at: usize, len: usize) -> Result<(), Failure> {
+        fallocate(&self.file, how, self.base + at as u64, len as u64).map_err(|errno| failure("fallocate", errno))
     }
 
-    fn copy(&self, from: usize, to: usize, len: usize) -> Result<(), Fault> {
+    fn copy(&self, from: usize, to: usize, len: usize) -> Result<(), Failure> {
         let (mut from, mut to) = (self.base + from as u64, self.base + to as u64);
         let end = to + len as u64;
         while to < end {
@@ -321,7 +321,7 @@ impl Data {
             match copied {
                 Ok(0) => wrong!("copy_file_range stops {left} bytes before its end"),
                 Ok(_) => {}
-                Err(errno) => return Err(fault("copy_file_range", errno)),
+                Err(errno) => return Err(failure("copy_file_range", errno)),
             }
         }
         Ok(())
@@ -329,7 +329,7 @@ impl Data {
 
     /// Checks `SEEK_DATA` and `SEEK_HOLE` from `at`. The first may skip only zeros. The second must find a zero byte or
     /// the end of the file.
-    fn seek(&self, at: usize) -> Result<(), Fault> {
+    fn seek(&self, at: usize) -> Result<(), Failure> {
         let (size, from) = (self.model.len(), self.base + at as u64);
         let zeros = |range: std::ops::Range<usize>| self.model[range].iter().all(|byte| *byte == 0);
         match seek(&self.file, SeekFrom::Data(from)) {
@@ -341,7 +341,7 @@ impl Data {
             }
             Err(Errno::NXIO) if at >= size || zeros(at..size) => {}
             Err(Errno::NXIO) => wrong!("SEEK_DATA from {at} finds nothing, but there is data"),
-            Err(errno) => return Err(fault("lseek", errno)),
+            Err(errno) => return Err(failure("lseek", errno)),
         }
         match seek(&self.file, SeekFrom::Hole(from)) {
             Ok(found) => {
@@ -353,38 +353,38 @@ impl Data {
                 Ok(())
             }
             Err(Errno::NXIO) if at >= size => Ok(()),
-            Err(errno) => Err(fault("lseek", errno)),
+            Err(errno) => Err(failure("lseek", errno)),
         }
     }
 
-    fn map(&self, at: usize, len: usize, how: ProtFlags) -> Result<(Mapping, usize), Fault> {
-        Mapping::around(&self.file, self.base + at as u64, len, how).map_err(|errno| fault("mmap", errno))
+    fn map(&self, at: usize, len: usize, how: ProtFlags) -> Result<(Mapping, usize), Failure> {
+        Mapping::around(&self.file, self.base + at as u64, len, how).map_err(|errno| failure("mmap", errno))
     }
 
-    fn map_read(&self, at: usize, len: usize) -> Result<(), Fault> {
+    fn map_read(&self, at: usize, len: usize) -> Result<(), Failure> {
         let (mapping, from) = self.map(at, len, ProtFlags::READ)?;
         let moved = mapping.save(from, len, self.ferry.as_fd());
         whole("reading a mapping", moved, len)?;
         let mut found = vec![0; len];
-        pread(&self.ferry, &mut found, 0).map_err(|errno| Fault::Wrong(format!("the staging file: {errno}")))?;
+        pread(&self.ferry, &mut found, 0).map_err(|errno| Failure::Wrong(format!("the staging file: {errno}")))?;
         same("a mapping", at, &self.model[at..at + len], &found)
     }
 
-    fn map_write(&mut self, at: usize, content: &[u8]) -> Result<(), Fault> {
+    fn map_write(&mut self, at: usize, content: &[u8]) -> Result<(), Failure> {
         let len = content.len();
         let (mapping, from) = self.map(at, len, ProtFlags::READ | ProtFlags::WRITE)?;
-        pwrite(&self.ferry, content, 0).map_err(|errno| Fault::Wrong(format!("the staging file: {errno}")))?;
+        pwrite(&self.ferry, content, 0).map_err(|errno| Failure::Wrong(format!("the staging file: {errno}")))?;
         whole("writing to a mapping", mapping.load(from, len, self.ferry.as_fd()), len)?;
         // read() must return the new data even before the pages are written back.
         let mut found = vec![0; len];
         if read(&self.file, &mut found, self.base + at as u64)? < len {
-            return Err(Fault::Lost(Errno::IO));
+            return Err(Failure::Lost(Errno::IO));
         }
         same("read() of what was stored in a mapping", at, content, &found)?;
-        mapping.sync().map_err(|errno| fault("msync", errno))
+        mapping.sync().map_err(|errno| failure("msync", errno))
     }
 
-    fn compare(&mut self, at: usize, len: usize, direct: bool) -> Result<(), Fault> {
+    fn compare(&mut self, at: usize, len: usize, direct: bool) -> Result<(), Failure> {
         let file = if direct { &self.direct } else { &self.file };
         let buffer = self.buffer.first(len);
         let expected = self.model.get(at..).unwrap_or_default();
@@ -400,7 +400,7 @@ impl Data {
         }
         let what = if direct { "O_DIRECT" } else { "read()" };
         match same(what, at, expected, &buffer[..have]) {
-            Err(Fault::Wrong(what)) => wrong!("{what}; {}", self.second_look()),
+            Err(Failure::Wrong(what)) => wrong!("{what}; {}", self.second_look()),
             outcome => outcome,
         }
     }
@@ -417,12 +417,12 @@ impl Data {
         format!("a moment later: {}; bypassing the cache: {}", looks[0], looks[1])
     }
 
-    fn verify(&self, expected: &[u8]) -> Result<(), Fault> {
+    fn verify(&self, expected: &[u8]) -> Result<(), Failure> {
         same("the whole file", 0, expected, &self.content()?)
     }
 
-    fn content(&self) -> Result<Vec<u8>, Fault> {
-        let shown = fstat(&self.file).map_err(|errno| fault("fstat", errno))?;
+    fn content(&self) -> Result<Vec<u8>, Failure> {
+        let shown = fstat(&self.file).map_err(|errno| failure("fstat", errno))?;
         let size = u64::try_from(shown.st_size)
             .ok()
             .and_then(|size| size.checked_sub(self.base));
@@ -438,7 +438,7 @@ impl Data {
             match pread(&self.file, &mut found[have..], self.base + have as u64) {
                 Ok(0) => wrong!("the file ends at {have} of {size}"),
                 Ok(read) => have += read,
-                Err(errno) => return Err(fault("pread", errno)),
+                Err(errno) => return Err(failure("pread", errno)),
             }
         }
         Ok(found)
@@ -457,14 +457,14 @@ impl Data {
                 let found = self.content()?;
                 // Sync what was found: the same node may still be active, and a later failover could undo it.
                 if self.place.sequenced {
-                    fsync(&self.file).map_err(|errno| fault("fsync", errno))?;
+                    fsync(&self.file).map_err(|errno| failure("fsync", errno))?;
                 }
                 Ok(found)
             });
             match read {
                 Ok(found) => break found,
-                Err(Fault::Lost(errno)) => self.story.tell(&format!("lost again: {errno}")),
-                Err(Fault::Wrong(what)) => return Err(what),
+                Err(Failure::Lost(errno)) => self.story.tell(&format!("lost again: {errno}")),
+                Err(Failure::Wrong(what)) => return Err(what),
             }
         };
         // After `EAGAIN`, nothing was written. If a first part had succeeded, the call would have returned its length.
@@ -482,7 +482,7 @@ impl Data {
         let Change { before, .. } = &last;
         if !fits && !self.unsynced.iter().any(|change| change.may_leave(&found)) {
             let against = |what: &str, bytes: &[u8]| match same(what, 0, bytes, &found) {
-                Err(Fault::Wrong(text)) => text,
+                Err(Failure::Wrong(text)) => text,
                 _ => format!("as {what}"),
             };
             return Err(format!(
@@ -519,9 +519,9 @@ impl Work for Data {
                 self.done(&op, after, grain);
                 Ok(())
             }
-            Err(Fault::Lost(errno)) if self.place.fails_over() => self.settle(&after, grain, errno),
-            Err(Fault::Lost(errno)) => Err(format!("returns {errno}")),
-            Err(Fault::Wrong(what)) => Err(what),
+            Err(Failure::Lost(errno)) if self.place.fails_over() => self.settle(&after, grain, errno),
+            Err(Failure::Lost(errno)) => Err(format!("returns {errno}")),
+            Err(Failure::Wrong(what)) => Err(what),
         }
     }
 
@@ -529,8 +529,8 @@ impl Work for Data {
         let model = self.model.clone();
         match self.verify(&model) {
             Ok(()) => Ok(()),
-            Err(Fault::Lost(errno)) if self.place.fails_over() => self.settle(&model, Grain::Whole, errno),
-            Err(fault) => Err(format!("{fault:?}")),
+            Err(Failure::Lost(errno)) if self.place.fails_over() => self.settle(&model, Grain::Whole, errno),
+            Err(failure) => Err(format!("{failure:?}")),
         }
     }
 
@@ -555,16 +555,16 @@ fn pieces<'a>(before: &'a [u8], after: &'a [u8], from: usize) -> impl Iterator<I
     })
 }
 
-fn open_one(directory: BorrowedFd<'_>, how: OFlags) -> Result<OwnedFd, Fault> {
+fn open_one(directory: BorrowedFd<'_>, how: OFlags) -> Result<OwnedFd, Failure> {
     let how = OFlags::RDWR | OFlags::CLOEXEC | how;
-    openat(directory, NAME, how, Mode::from_raw_mode(0o600)).map_err(|errno| fault("open", errno))
+    openat(directory, NAME, how, Mode::from_raw_mode(0o600)).map_err(|errno| failure("open", errno))
 }
 
 /// Opens the file twice: once with the page cache and once with `O_DIRECT`.
-fn open(directory: BorrowedFd<'_>, how: OFlags) -> Result<(OwnedFd, OwnedFd), Fault> {
+fn open(directory: BorrowedFd<'_>, how: OFlags) -> Result<(OwnedFd, OwnedFd), Failure> {
     Ok((open_one(directory, how)?, open_one(directory, how | OFlags::DIRECT)?))
 }
 
-fn read(file: &OwnedFd, buffer: &mut [u8], at: u64) -> Result<usize, Fault> {
-    pread(file, buffer, at).map_err(|errno| fault("pread", errno))
+fn read(file: &OwnedFd, buffer: &mut [u8], at: u64) -> Result<usize, Failure> {
+    pread(file, buffer, at).map_err(|errno| failure("pread", errno))
 }

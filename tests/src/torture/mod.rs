@@ -7,7 +7,7 @@ mod appended;
 mod compare;
 pub mod course;
 mod data;
-mod fault;
+mod failure;
 mod mapping;
 mod names;
 pub mod place;

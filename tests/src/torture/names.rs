@@ -13,7 +13,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use super::fault::{Fault, fault, wrong};
+use super::failure::{Failure, failure, wrong};
 use super::place::{MOST_UNSYNCED, Place};
 use super::story::Story;
 use super::tree::{Given, Kind, Listing, Node, Op, Path, Shown, Tree, difference};
@@ -28,11 +28,11 @@ enum Said {
     Wrong(String),
 }
 
-impl From<Fault> for Said {
-    fn from(fault: Fault) -> Self {
-        match fault {
-            Fault::Lost(errno) => Self::Errno(errno),
-            Fault::Wrong(what) => Self::Wrong(what),
+impl From<Failure> for Said {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Lost(errno) => Self::Errno(errno),
+            Failure::Wrong(what) => Self::Wrong(what),
         }
     }
 }
@@ -175,20 +175,20 @@ impl Names {
         said.map_err(Said::Errno)
     }
 
-    fn look(&self, path: &Path) -> Result<(), Fault> {
+    fn look(&self, path: &Path) -> Result<(), Failure> {
         let shown = statat(&self.directory, path.join("/"), AtFlags::SYMLINK_NOFOLLOW);
         match (shown, self.tree.find(path)) {
             (Ok(shown), Ok(number)) if kind(shown.st_mode) == Some(self.tree.0[number].kind) => Ok(()),
             (Ok(shown), expected) => wrong!("stat shows mode {:o}; expected {expected:?}", shown.st_mode),
             (Err(said), Err(right)) if said == right => Ok(()),
-            (Err(said), expected) => match fault("stat", said) {
-                Fault::Wrong(what) => wrong!("{what}; expected {expected:?}"),
-                lost @ Fault::Lost(_) => Err(lost),
+            (Err(said), expected) => match failure("stat", said) {
+                Failure::Wrong(what) => wrong!("{what}; expected {expected:?}"),
+                lost @ Failure::Lost(_) => Err(lost),
             },
         }
     }
 
-    fn verify(&mut self) -> Result<(), Fault> {
+    fn verify(&mut self) -> Result<(), Failure> {
         let mut found = Listing::new();
         list(self.directory.as_fd(), "", &mut found)?;
         match difference(&self.tree.listing(), &found, &mut self.inodes) {
@@ -213,8 +213,8 @@ impl Names {
             };
             match synced.and_then(|()| list(self.directory.as_fd(), "", &mut found)) {
                 Ok(()) => break found,
-                Err(Fault::Lost(errno)) => self.story.tell(&format!("lost again: {errno}")),
-                Err(Fault::Wrong(what)) => return Err(what),
+                Err(Failure::Lost(errno)) => self.story.tell(&format!("lost again: {errno}")),
+                Err(Failure::Wrong(what)) => return Err(what),
             }
         };
         let unsynced = std::mem::take(&mut self.unsynced);
@@ -261,8 +261,8 @@ impl Work for Names {
             }
             (Err(Said::Wrong(what)), _) => Err(what),
             (Err(Said::Errno(said)), Err(right)) if said == right => Ok(()),
-            (Err(Said::Errno(said)), expected) => match fault("it", said) {
-                Fault::Lost(errno) if self.place.fails_over() => self.settle(after, errno),
+            (Err(Said::Errno(said)), expected) => match failure("it", said) {
+                Failure::Lost(errno) if self.place.fails_over() => self.settle(after, errno),
                 _ => Err(format!("returns {said}; expected {expected:?}")),
             },
             (Ok(()), Err(right)) => Err(format!("succeeds; expected {right}")),
@@ -272,8 +272,8 @@ impl Work for Names {
     fn finish(&mut self) -> Result<(), String> {
         match self.verify() {
             Ok(()) => Ok(()),
-            Err(Fault::Lost(errno)) if self.place.fails_over() => self.settle(self.tree.clone(), errno),
-            Err(fault) => Err(format!("{fault:?}")),
+            Err(Failure::Lost(errno)) if self.place.fails_over() => self.settle(self.tree.clone(), errno),
+            Err(failure) => Err(format!("{failure:?}")),
         }
     }
 
@@ -286,14 +286,14 @@ const COLOUR: &str = "user.colour";
 
 /// Makes all earlier changes durable. A directory sync covers attribute changes only if a name changed after them, so
 /// this first creates and removes a directory.
-fn sync_all(directory: BorrowedFd<'_>) -> Result<(), Fault> {
+fn sync_all(directory: BorrowedFd<'_>) -> Result<(), Failure> {
     const NAME: &str = "sync";
     match mkdirat(directory, NAME, Mode::RWXU) {
         Ok(()) | Err(Errno::EXIST) => {}
-        Err(errno) => return Err(fault("mkdir", errno)),
+        Err(errno) => return Err(failure("mkdir", errno)),
     }
     let removed = unlinkat(directory, NAME, AtFlags::REMOVEDIR).and_then(|()| fsync(directory));
-    removed.map_err(|errno| fault("rmdir and fsync", errno))
+    removed.map_err(|errno| failure("rmdir and fsync", errno))
 }
 
 /// Builds a path through `/proc/self/fd`, because the calls for extended attributes take no directory descriptor.
@@ -301,14 +301,14 @@ fn by_path(directory: BorrowedFd<'_>, path: &[&str]) -> String {
     format!("/proc/self/fd/{}/{}", directory.as_raw_fd(), path.join("/"))
 }
 
-fn colour(directory: BorrowedFd<'_>, name: &str, kind: Kind) -> Result<Option<u8>, Fault> {
+fn colour(directory: BorrowedFd<'_>, name: &str, kind: Kind) -> Result<Option<u8>, Failure> {
     let mut value = [0; 2];
     match lgetxattr(by_path(directory, &[name]), COLOUR, &mut value) {
         Ok(1) => Ok(Some(value[0])),
         Ok(len) => wrong!("{name} has a colour of {len} bytes"),
         Err(Errno::NODATA) => Ok(None),
         Err(Errno::PERM) if kind == Kind::Link => Ok(None),
-        Err(errno) => Err(fault("getxattr", errno)),
+        Err(errno) => Err(failure("getxattr", errno)),
     }
 }
 
@@ -321,10 +321,10 @@ fn kind(mode: u32) -> Option<Kind> {
     }
 }
 
-fn list(directory: BorrowedFd<'_>, path: &str, out: &mut Listing<u64>) -> Result<(), Fault> {
+fn list(directory: BorrowedFd<'_>, path: &str, out: &mut Listing<u64>) -> Result<(), Failure> {
     let mut seen = BTreeSet::new();
-    for entry in Dir::read_from(directory).map_err(|errno| fault("opendir", errno))? {
-        let entry = entry.map_err(|errno| fault("readdir", errno))?;
+    for entry in Dir::read_from(directory).map_err(|errno| failure("opendir", errno))? {
+        let entry = entry.map_err(|errno| failure("readdir", errno))?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if name == "." || name == ".." {
             continue;
@@ -333,7 +333,7 @@ fn list(directory: BorrowedFd<'_>, path: &str, out: &mut Listing<u64>) -> Result
             wrong!("readdir of {path}/ shows {name} twice");
         }
         let shown = statat(directory, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
-            .map_err(|errno| fault("stat of a name that readdir shows", errno))?;
+            .map_err(|errno| failure("stat of a name that readdir shows", errno))?;
         let below = format!("{path}/{name}");
         let Some(kind) = kind(shown.st_mode) else {
             wrong!("{below} has mode {:o}", shown.st_mode);
@@ -345,12 +345,12 @@ fn list(directory: BorrowedFd<'_>, path: &str, out: &mut Listing<u64>) -> Result
             Kind::Directory => {
                 let how = OFlags::DIRECTORY | OFlags::CLOEXEC;
                 let inner =
-                    openat(directory, entry.file_name(), how, Mode::empty()).map_err(|errno| fault("open", errno))?;
+                    openat(directory, entry.file_name(), how, Mode::empty()).map_err(|errno| failure("open", errno))?;
                 list(inner.as_fd(), &below, out)?;
             }
             Kind::Link => {
                 let target =
-                    readlinkat(directory, entry.file_name(), Vec::new()).map_err(|errno| fault("readlink", errno))?;
+                    readlinkat(directory, entry.file_name(), Vec::new()).map_err(|errno| failure("readlink", errno))?;
                 if target.to_bytes() != b"somewhere" {
                     wrong!("{below} leads to {target:?}");
                 }

@@ -16,7 +16,7 @@ use rustix::mm::ProtFlags;
 
 use super::appended::Appended;
 use super::compare::{mixed, same, whole};
-use super::fault::{Fault, fault, wrong};
+use super::failure::{Failure, failure, wrong};
 use super::mapping::Mapping;
 use super::place::Place;
 use super::story::Story;
@@ -101,11 +101,11 @@ pub(super) struct Shared {
 }
 
 impl Files {
-    fn open(place: &Place, owner: u64) -> anyhow::Result<Result<Self, Fault>> {
+    fn open(place: &Place, owner: u64) -> anyhow::Result<Result<Self, Failure>> {
         let directory = place.open()?;
         let open = |name: &str, how: OFlags| {
             let how = how | OFlags::CLOEXEC | OFlags::CREATE;
-            openat(&directory, name, how, Mode::from_raw_mode(0o600)).map_err(|errno| fault("open", errno))
+            openat(&directory, name, how, Mode::from_raw_mode(0o600)).map_err(|errno| failure("open", errno))
         };
         // Use both access modes. The mount handles a close and a failed write differently if the descriptor could have
         // a mapping.
@@ -117,7 +117,7 @@ impl Files {
         let opened = open("log", append | OFlags::APPEND).and_then(|log| {
             let table = open("table", OFlags::RDWR)?;
             let (direct, reader) = (open("table", OFlags::DIRECT)?, open("log", OFlags::empty())?);
-            ftruncate(&table, LENGTH).map_err(|errno| fault("ftruncate", errno))?;
+            ftruncate(&table, LENGTH).map_err(|errno| failure("ftruncate", errno))?;
             Ok((table, direct, log, reader))
         });
         Ok(opened.map(|(table, direct, log, reader)| Self {
@@ -136,8 +136,8 @@ impl Shared {
         let files = loop {
             match Files::open(place, owner)? {
                 Ok(files) => break files,
-                Err(Fault::Lost(_)) if place.fails_over() => {}
-                Err(fault) => anyhow::bail!("opening the shared files: {fault:?}"),
+                Err(Failure::Lost(_)) if place.fails_over() => {}
+                Err(failure) => anyhow::bail!("opening the shared files: {failure:?}"),
             }
         };
         Ok(Self {
@@ -153,7 +153,7 @@ impl Shared {
         })
     }
 
-    fn all(&mut self) -> Result<(), Fault> {
+    fn all(&mut self) -> Result<(), Failure> {
         (0..RECORDS).try_for_each(|record| self.compare(record))?;
         self.list()?;
         self.appended.begin_anew();
@@ -205,26 +205,26 @@ impl Shared {
         format!("of-{}-{name}", self.owner)
     }
 
-    fn carry_out(&mut self, op: Op, after: &[u8]) -> Result<(), Fault> {
+    fn carry_out(&mut self, op: Op, after: &[u8]) -> Result<(), Failure> {
         let files = &self.files;
         match op {
             Op::Write { record } => whole("pwrite", pwrite(&files.table, after, self.position(record)), RECORD),
             Op::MapWrite { record } => {
                 let both = ProtFlags::READ | ProtFlags::WRITE;
                 let (mapping, from) = self.map(record, both)?;
-                pwrite(&self.ferry, after, 0).map_err(|errno| Fault::Wrong(format!("the staging file: {errno}")))?;
+                pwrite(&self.ferry, after, 0).map_err(|errno| Failure::Wrong(format!("the staging file: {errno}")))?;
                 let loaded = mapping.load(from, RECORD, self.ferry.as_fd());
                 whole("writing to a mapping", loaded, RECORD)?;
-                mapping.sync().map_err(|errno| fault("msync", errno))
+                mapping.sync().map_err(|errno| failure("msync", errno))
             }
             Op::Punch { record } => {
                 let how = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
                 let punched = fallocate(&files.table, how, self.position(record), RECORD as u64);
-                punched.map_err(|errno| fault("punching", errno))
+                punched.map_err(|errno| failure("punching", errno))
             }
             Op::Copy { from, record } => self.copy(from, record),
             Op::Resize { beyond } => {
-                ftruncate(&files.table, LENGTH + beyond).map_err(|errno| fault("ftruncate", errno))
+                ftruncate(&files.table, LENGTH + beyond).map_err(|errno| failure("ftruncate", errno))
             }
             Op::Read { record } => self.compare(record),
             Op::ReadDirect { record } => self.compare_direct(record),
@@ -234,11 +234,11 @@ impl Shared {
                 whole("reading a mapping", saved, RECORD)?;
                 let mut found = vec![0; RECORD];
                 pread(&self.ferry, &mut found, 0)
-                    .map_err(|errno| Fault::Wrong(format!("the staging file: {errno}")))?;
+                    .map_err(|errno| Failure::Wrong(format!("the staging file: {errno}")))?;
                 same("a mapping", record, &self.records[record], &found)
             }
-            Op::Sync => fsync(&files.table).map_err(|errno| fault("fsync", errno)),
-            Op::Forget => fadvise(&files.table, 0, None, Advice::DontNeed).map_err(|errno| fault("fadvise", errno)),
+            Op::Sync => fsync(&files.table).map_err(|errno| failure("fsync", errno)),
+            Op::Forget => fadvise(&files.table, 0, None, Advice::DontNeed).map_err(|errno| failure("fadvise", errno)),
             Op::Append { len } => {
                 let mut payload = vec![0; len];
                 self.random.fill_bytes(&mut payload);
@@ -252,20 +252,20 @@ impl Shared {
             Op::Follow => self.appended.follow(files.reader.as_fd()),
             Op::SyncAppended => {
                 self.appended.follow(files.reader.as_fd())?;
-                fsync(&files.log).map_err(|errno| fault("fsync", errno))
+                fsync(&files.log).map_err(|errno| failure("fsync", errno))
             }
             Op::Make { name } => {
                 let how = OFlags::CREATE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC;
                 let made = openat(&files.directory, self.name(name), how, Mode::from_raw_mode(0o600));
-                made.map(drop).map_err(|errno| fault("open with O_EXCL", errno))
+                made.map(drop).map_err(|errno| failure("open with O_EXCL", errno))
             }
             Op::Remove { name } => {
-                unlinkat(&files.directory, self.name(name), AtFlags::empty()).map_err(|errno| fault("unlink", errno))
+                unlinkat(&files.directory, self.name(name), AtFlags::empty()).map_err(|errno| failure("unlink", errno))
             }
             Op::Move { from, to } => {
                 let (from, to) = (self.name(from), self.name(to));
                 renameat_with(&files.directory, from, &files.directory, to, RenameFlags::empty())
-                    .map_err(|errno| fault("rename", errno))
+                    .map_err(|errno| failure("rename", errno))
             }
             Op::List => self.list(),
         }
@@ -296,18 +296,18 @@ impl Shared {
         }
     }
 
-    fn map(&self, record: usize, how: ProtFlags) -> Result<(Mapping, usize), Fault> {
-        Mapping::around(&self.files.table, self.position(record), RECORD, how).map_err(|errno| fault("mmap", errno))
+    fn map(&self, record: usize, how: ProtFlags) -> Result<(Mapping, usize), Failure> {
+        Mapping::around(&self.files.table, self.position(record), RECORD, how).map_err(|errno| failure("mmap", errno))
     }
 
-    fn content(&self, record: usize) -> Result<Vec<u8>, Fault> {
+    fn content(&self, record: usize) -> Result<Vec<u8>, Failure> {
         let mut found = vec![0; RECORD];
         let read = pread(&self.files.table, &mut found, self.position(record));
         whole("pread", read, RECORD)?;
         Ok(found)
     }
 
-    fn copy(&self, from: usize, record: usize) -> Result<(), Fault> {
+    fn copy(&self, from: usize, record: usize) -> Result<(), Failure> {
         let (mut from, mut to) = (self.position(from), self.position(record));
         let end = to + RECORD as u64;
         while to < end {
@@ -319,37 +319,37 @@ impl Shared {
                 Some(&mut to),
                 left,
             );
-            if copied.map_err(|errno| fault("copy_file_range", errno))? == 0 {
+            if copied.map_err(|errno| failure("copy_file_range", errno))? == 0 {
                 wrong!("copy_file_range stopped {left} bytes before its end");
             }
         }
         Ok(())
     }
 
-    fn compare(&self, record: usize) -> Result<(), Fault> {
+    fn compare(&self, record: usize) -> Result<(), Failure> {
         same("read()", record, &self.records[record], &self.content(record)?)
     }
 
-    fn compare_direct(&self, record: usize) -> Result<(), Fault> {
+    fn compare_direct(&self, record: usize) -> Result<(), Failure> {
         let at = usize::try_from(self.position(record)).expect("some hundred KiB");
         let (first, end) = (at / PAGE * PAGE, (at + RECORD).next_multiple_of(PAGE));
         let mut memory = vec![0; end - first + PAGE];
         let aligned = memory.as_ptr().align_offset(PAGE);
         let buffer = &mut memory[aligned..aligned + end - first];
-        let read = pread(&self.files.direct, &mut *buffer, first as u64).map_err(|errno| fault("pread", errno))?;
+        let read = pread(&self.files.direct, &mut *buffer, first as u64).map_err(|errno| failure("pread", errno))?;
         let from = at - first;
         if read < from + RECORD {
-            return Err(Fault::Lost(Errno::IO));
+            return Err(Failure::Lost(Errno::IO));
         }
         same("O_DIRECT", record, &self.records[record], &buffer[from..from + RECORD])
     }
 
     /// Checks that `readdir` shows each of this worker's names exactly once, while other workers change theirs.
-    fn list(&self) -> Result<(), Fault> {
+    fn list(&self) -> Result<(), Failure> {
         let prefix = format!("of-{}-", self.owner);
         let mut found = Vec::new();
-        for entry in Dir::read_from(&self.files.directory).map_err(|errno| fault("opendir", errno))? {
-            let entry = entry.map_err(|errno| fault("readdir", errno))?;
+        for entry in Dir::read_from(&self.files.directory).map_err(|errno| failure("opendir", errno))? {
+            let entry = entry.map_err(|errno| failure("readdir", errno))?;
             let name = entry.file_name().to_string_lossy();
             found.extend(name.strip_prefix(&prefix).and_then(|number| number.parse::<u32>().ok()));
         }
@@ -369,8 +369,8 @@ impl Shared {
                     self.appended.again();
                     return Ok(());
                 }
-                Err(Fault::Lost(errno)) => self.story.tell(&format!("lost again: {errno}")),
-                Err(Fault::Wrong(what)) => return Err(what),
+                Err(Failure::Lost(errno)) => self.story.tell(&format!("lost again: {errno}")),
+                Err(Failure::Wrong(what)) => return Err(what),
             }
         }
     }
@@ -383,13 +383,13 @@ impl Shared {
             self.reopen(errno)?;
             match self.settle_once(op, after) {
                 Ok(()) => return Ok(()),
-                Err(Fault::Lost(again)) => errno = again,
-                Err(Fault::Wrong(what)) => return Err(format!("after {errno}: {what}")),
+                Err(Failure::Lost(again)) => errno = again,
+                Err(Failure::Wrong(what)) => return Err(format!("after {errno}: {what}")),
             }
         }
     }
 
-    fn settle_once(&mut self, op: Op, after: &[u8]) -> Result<(), Fault> {
+    fn settle_once(&mut self, op: Op, after: &[u8]) -> Result<(), Failure> {
         match op {
             // Another worker may have flushed a shared page, so any parts of the record may have been written.
             Op::Write { record } | Op::MapWrite { record } | Op::Punch { record } | Op::Copy { record, .. } => {
@@ -431,11 +431,11 @@ impl Shared {
         Ok(())
     }
 
-    fn is_there(&self, name: u32) -> Result<bool, Fault> {
+    fn is_there(&self, name: u32) -> Result<bool, Failure> {
         match statat(&self.files.directory, self.name(name), AtFlags::empty()) {
             Ok(_) => Ok(true),
             Err(Errno::NOENT) => Ok(false),
-            Err(errno) => Err(fault("stat", errno)),
+            Err(errno) => Err(failure("stat", errno)),
         }
     }
 }
@@ -455,9 +455,9 @@ impl Work for Shared {
                 self.done(op, after);
                 Ok(())
             }
-            Err(Fault::Lost(errno)) if self.place.fails_over() => self.settle(op, &after, errno),
-            Err(Fault::Lost(errno)) => Err(format!("returns {errno}")),
-            Err(Fault::Wrong(what)) => Err(what),
+            Err(Failure::Lost(errno)) if self.place.fails_over() => self.settle(op, &after, errno),
+            Err(Failure::Lost(errno)) => Err(format!("returns {errno}")),
+            Err(Failure::Wrong(what)) => Err(what),
         }
     }
 
@@ -465,8 +465,8 @@ impl Work for Shared {
         loop {
             match self.all() {
                 Ok(()) => return Ok(()),
-                Err(Fault::Lost(errno)) if self.place.fails_over() => self.reopen(errno)?,
-                Err(fault) => return Err(format!("{fault:?}")),
+                Err(Failure::Lost(errno)) if self.place.fails_over() => self.reopen(errno)?,
+                Err(failure) => return Err(format!("{failure:?}")),
             }
         }
     }

@@ -6,7 +6,7 @@ use holdfast_tests::lab::{LabOptions, Node};
 use holdfast_tests::process::run_ok;
 use serde_json::Value;
 
-use crate::common::{PATIENCE, lab, ready, seconds};
+use crate::common::{PATIENCE, ip, lab, ready, seconds};
 
 /// The exit code, and each finding as `STATUS CHECK: SUMMARY`.
 fn doctor(node: &Node, arguments: &[&str]) -> (i32, String) {
@@ -22,12 +22,6 @@ fn doctor(node: &Node, arguments: &[&str]) -> (i32, String) {
         output.status.code().unwrap(),
         report["findings"].as_array().unwrap().iter().map(line).collect(),
     )
-}
-
-fn ip(node: &Node, arguments: &str) {
-    let words: Vec<&str> = ["ip"].into_iter().chain(arguments.split(' ')).collect();
-    let output = node.exec_within(&words, PATIENCE).unwrap();
-    assert!(output.status.success(), "{output:?}");
 }
 
 #[test]

@@ -13,11 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::disks::{Disk, Disks, command};
-use crate::common::{PATIENCE, assert_same, lab, ready, wait_other};
+use crate::common::{PATIENCE, all_output, assert_same, lab, ready, wait_other};
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::options::find_binaries;
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 use holdfast_tests::process::run_ok;
+use holdfast_tests::workload::pattern::noise;
 use rustix::fs::{SeekFrom, XattrFlags, lgetxattr, lsetxattr, seek};
 use tempfile::TempDir;
 
@@ -33,15 +34,6 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-fn bytes(len: usize, seed: u64) -> Vec<u8> {
-    let mut bytes = vec![0; len];
-    blake3::Hasher::new()
-        .update(&seed.to_le_bytes())
-        .finalize_xof()
-        .fill(&mut bytes);
-    bytes
-}
-
 /// Fills `source` with every kind of file and attribute that a tree can contain.
 fn tree(source: &Path) {
     let at = |name: &str| source.join(name);
@@ -51,16 +43,16 @@ fn tree(source: &Path) {
     for number in 0..300 {
         fs::write(
             at("postgresql/base/1").join(number.to_string()),
-            bytes(number * 37, number as u64),
+            noise(number as u64, number * 37),
         )
         .unwrap();
     }
-    fs::write(at("pbx/recordings/2026/call.wav"), bytes(9_000_001, 1)).unwrap();
+    fs::write(at("pbx/recordings/2026/call.wav"), noise(1, 9_000_001)).unwrap();
     fs::write(at("pbx/log/day"), "a line\n").unwrap();
     fs::write(at("nothing"), "").unwrap();
     let sparse = File::create(at("sparse")).unwrap();
     sparse.set_len(3 << 30).unwrap();
-    sparse.write_all_at(&bytes(10_000, 2), 1 << 30).unwrap();
+    sparse.write_all_at(&noise(2, 10_000), 1 << 30).unwrap();
     sparse.write_all_at(b"end", (3 << 30) - 3).unwrap();
     fs::hard_link(at("pbx/recordings/2026/call.wav"), at("odd/the same call")).unwrap();
     fs::hard_link(at("nothing"), at("empty/nothing")).unwrap();
@@ -140,8 +132,7 @@ fn import(lab: &Lab, node: &Node, words: &[&str]) -> (Option<i32>, String) {
     let output: Output = lab
         .exec(node.name(), &[&["holdfast", "import"], words].concat())
         .unwrap();
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    (output.status.code(), said)
+    (output.status.code(), all_output(&output))
 }
 
 fn imported(lab: &Lab, node: &Node, words: &[&str]) -> String {
@@ -340,7 +331,7 @@ fn an_import_goes_on_where_it_was_killed_and_on_another_node() {
         let directory = source.join(format!("d{directory}"));
         fs::create_dir(&directory).unwrap();
         for number in 0..60 {
-            fs::write(directory.join(number.to_string()), bytes(100_000, number)).unwrap();
+            fs::write(directory.join(number.to_string()), noise(number, 100_000)).unwrap();
         }
     }
     command(&["find", text(source), "-exec", "touch", "-d", "-1 day", "{}", "+"]);
@@ -588,7 +579,7 @@ fn a_database_goes_on_from_where_it_was_imported() {
         shell
             .arg(format!("{SERVER}\n{script}"))
             .args(["server", text(data), text(sockets.path())]);
-        let programs = holdfast_tests::demo::postgresql::programs().unwrap();
+        let programs = holdfast_tests::workload::postgresql::programs().unwrap();
         shell
             .env("PATH", format!("{}:/usr/bin:/bin", programs.display()))
             .current_dir("/");

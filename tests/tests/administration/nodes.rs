@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use crate::common::{
-    Appender, PATIENCE, assert_records, assert_same, lab, ready, seconds, stop, wait_logged, wait_problem,
+    Appender, PATIENCE, all_output, assert_records, assert_same, ip, lab, ready, seconds, stop, switch, wait_logged,
+    wait_problem,
 };
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
@@ -19,8 +20,7 @@ fn call(node: &Node, words: &[&str]) -> (bool, String) {
 
 fn called(node: &Node, words: &[&str]) -> (bool, String) {
     let output = node.exec_within(words, seconds(60)).unwrap();
-    let said = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
-    (output.status.success(), said.concat())
+    (output.status.success(), all_output(&output))
 }
 
 #[track_caller]
@@ -44,15 +44,11 @@ fn spare(lab: &Lab, node: &Node) -> String {
 }
 
 fn give_address(node: &Node, address: &str) {
-    let words = ["ip", "address", "add", &format!("{address}/24"), "dev", "eth0"];
-    done(called(node, &words));
+    ip(node, &format!("address add {address}/24 dev eth0"));
 }
 
 fn take_address(node: &Node, address: &str) {
-    done(called(
-        node,
-        &["ip", "address", "del", &format!("{address}/24"), "dev", "eth0"],
-    ));
+    ip(node, &format!("address del {address}/24 dev eth0"));
 }
 
 fn status(node: &Node) -> String {
@@ -64,16 +60,6 @@ fn wait_status(node: &Node, words: &str) {
         Ok(status(node).contains(words).then_some(()))
     });
     seen.unwrap_or_else(|error| panic!("{error:#}: {words:?} isn't in:\n{}", status(node)));
-}
-
-/// Switches over, with retries: a node that has just started is not yet ready to take over.
-fn switch(from: &Node, to: &Node) {
-    let switched = wait_for("the switch", PATIENCE, || {
-        Ok(called(from, &["holdfast", "switchover", "--to", to.name()])
-            .0
-            .then_some(()))
-    });
-    switched.unwrap();
 }
 
 fn token_of(said: &str) -> String {

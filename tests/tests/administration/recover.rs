@@ -5,7 +5,7 @@ use std::fs;
 use std::io::Write as _;
 use std::process::Stdio;
 
-use crate::common::{PATIENCE, assert_same, content, lab, ready, seconds, start, status, write_synced};
+use crate::common::{PATIENCE, all_output, assert_same, content, lab, ready, seconds, start, status, write_synced};
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 
@@ -25,8 +25,7 @@ pub(crate) fn recover(node: &Node, words: &[&str], typed: &str) -> (bool, String
     // The write may fail, because the command exits without reading its input if it refuses the recovery.
     drop(child.stdin.take().unwrap().write_all(typed.as_bytes()));
     let output = child.wait_with_output().unwrap();
-    let said = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
-    (output.status.success(), said.concat())
+    (output.status.success(), all_output(&output))
 }
 
 /// Runs `holdfast recover --empty` as soon as the daemon answers.
@@ -161,8 +160,7 @@ fn goes_on_alone(beyond: bool) {
     // Much later, both old stores return. They are a quorum of the old cluster, but must learn that the recovery has
     // made them obsolete.
     for (node, old) in lost.iter().zip(&aside) {
-        node.kill().unwrap();
-        fs::remove_dir_all(node.dir().join("store")).unwrap();
+        node.lose_store().unwrap();
         fs::rename(old, node.dir().join("store")).unwrap();
     }
     // Restart the recovered node too, as after a shutdown of all nodes. It has then seen no leader since its start.
@@ -251,8 +249,7 @@ fn a_node_that_was_recovered_by_mistake_sends_nobody_away() {
 
     // The node returns with an empty store, as the manual describes. Its configuration file still has the wrong
     // address.
-    mistaken.kill().unwrap();
-    fs::remove_dir_all(mistaken.dir().join("store")).unwrap();
+    mistaken.lose_store().unwrap();
     mistaken.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     pause(seconds(3));
@@ -269,8 +266,7 @@ fn a_node_that_was_recovered_by_mistake_sends_nobody_away() {
 fn an_empty_node_does_not_go_by_the_places_of_one_that_was_recovered_by_mistake() {
     let lab = lab(LabOptions::default());
     let (active, mistaken, other, spare) = recovered_by_mistake(&lab);
-    active.kill().unwrap();
-    fs::remove_dir_all(active.dir().join("store")).unwrap();
+    active.lose_store().unwrap();
     active.start().unwrap();
     let elected = lab.wait_active(seconds(15));
     assert!(elected.is_err(), "{elected:?} has what was there before");
@@ -301,8 +297,7 @@ fn an_empty_node_does_not_decide_whose_data_is_right() {
         .unwrap();
     let (ok, said) = recover(&mistaken, &["--force"], "lab\n");
     assert!(ok && said.contains("done: "), "{said}");
-    emptied.kill().unwrap();
-    fs::remove_dir_all(emptied.dir().join("store")).unwrap();
+    emptied.lose_store().unwrap();
     mistaken.start().unwrap();
     emptied.start().unwrap();
     let told = || Ok(status(&emptied).contains("An empty node cannot decide").then_some(()));

@@ -3,13 +3,13 @@
 use std::fs;
 
 use holdfast_tests::clock::wait_for;
-use holdfast_tests::demo::client::{Client, Endpoint};
-use holdfast_tests::demo::verify;
 use holdfast_tests::lab::{LabOptions, Node};
 use holdfast_tests::process::run_ok;
+use holdfast_tests::workload::client::{Client, Endpoint};
+use holdfast_tests::workload::verify;
 
 use super::recover::{put_aside, recover};
-use crate::applications::postgres::{amcheck, sql, unit};
+use crate::applications::postgres::{sql, unit};
 use crate::common::{
     PATIENCE, assert_same, lab, lab_for, pbx, ready, seconds, status, stop, wait_other, wait_problem, wait_status,
 };
@@ -50,10 +50,7 @@ fn postgresql_serves_alone_and_keeps_every_transaction_when_two_nodes_join() {
         },
         seconds(600),
     );
-    let endpoint = Endpoint {
-        netns: lab.client_netns(),
-        vip: lab.vip(),
-    };
+    let endpoint = Endpoint::of(&lab);
     sql(
         &endpoint,
         seconds(120),
@@ -100,9 +97,8 @@ fn postgresql_serves_alone_and_keeps_every_transaction_when_two_nodes_join() {
     wait_other(&lab, survivor);
     progress("commits after a failover");
     survivor.start().unwrap();
-    let finding = verify::transactions(&endpoint, &client.stop());
-    assert!(finding.holds, "{}", finding.sentence);
-    amcheck(&lab);
+    verify::transactions(&endpoint, &client.stop()).into_result().unwrap();
+    verify::amcheck(&lab).unwrap();
     ready(&lab);
     assert_same(&lab);
 }

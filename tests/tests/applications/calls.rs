@@ -6,9 +6,9 @@ use std::process::Command;
 
 use holdfast_config::{Health, UnitControl};
 use holdfast_tests::clock::wait_for;
-use holdfast_tests::demo::calls::Fault;
-use holdfast_tests::demo::calls::scenario::Scenario;
-use holdfast_tests::demo::calls::site::{self, Site};
+use holdfast_tests::demo::scenario::Scenario;
+use holdfast_tests::demo::site::{self, Site};
+use holdfast_tests::faults::Fault;
 use holdfast_tests::lab::{Lab, take_down::take_down, temporary_directory};
 use holdfast_tests::phones::{Account, Side};
 use holdfast_tests::process::{run, run_ok};

@@ -7,21 +7,18 @@ use std::time::Duration;
 
 use crate::common::{PATIENCE, assert_same, lab, ready, seconds};
 use holdfast_tests::clock::{pause, wait_for};
-use holdfast_tests::demo::client::{Client, Endpoint, psql};
-use holdfast_tests::demo::{postgresql, service, verify};
-use holdfast_tests::lab::{Lab, LabOptions, Node};
+use holdfast_tests::lab::{LabOptions, Node};
 use holdfast_tests::process::{ProcessId, run_ok};
+use holdfast_tests::workload::client::{Client, Endpoint, psql};
+use holdfast_tests::workload::{postgresql, service, verify};
 use rustix::process::Signal;
 
 const FAILOVERS: u64 = 3;
 
-/// Returns the demo's unit configuration, reduced to the PostgreSQL unit.
+/// Returns the configuration of the workload's PostgreSQL unit.
 pub(crate) fn unit() -> String {
-    let all = service::units(Path::new(env!("CARGO_BIN_EXE_holdfast-demo")), 1).unwrap();
-    let mut table: toml::Table = all.parse().unwrap();
-    let units = table["unit"].as_array_mut().unwrap();
-    units.retain(|unit| unit["name"].as_str() == Some("postgresql"));
-    toml::to_string(&table).unwrap()
+    let database = service::database(Path::new(env!("CARGO_BIN_EXE_holdfast-demo")));
+    service::tables([database.unwrap()]).unwrap()
 }
 
 pub(crate) fn sql(endpoint: &Endpoint, limit: Duration, statement: &str) -> String {
@@ -59,33 +56,13 @@ fn verify_checksums(active: &Node) {
     active.signal_daemon("vip-agent", Signal::CONT).unwrap();
 }
 
-pub(crate) fn amcheck(lab: &Lab) {
-    let mut command = lab
-        .client_command(postgresql::programs().unwrap().join("pg_amcheck"))
-        .unwrap();
-    let host = lab.vip().to_string();
-    command.args([
-        "--host",
-        &host,
-        "--username",
-        "postgres",
-        "--install-missing",
-        "--heapallindexed",
-        "--all",
-    ]);
-    run_ok(&mut command, seconds(60)).unwrap_or_else(|error| panic!("{error:#}"));
-}
-
 #[test]
 fn every_acknowledged_row_survives_three_failovers() {
     let lab = lab(LabOptions {
         units: unit(),
         ..LabOptions::default()
     });
-    let endpoint = Endpoint {
-        netns: lab.client_netns(),
-        vip: lab.vip(),
-    };
+    let endpoint = Endpoint::of(&lab);
     sql(
         &endpoint,
         seconds(120),
@@ -109,9 +86,8 @@ fn every_acknowledged_row_survives_three_failovers() {
         active.start().unwrap();
     }
     let acks = client.stop();
-    let finding = verify::transactions(&endpoint, &acks);
-    assert!(finding.holds, "{}", finding.sentence);
-    amcheck(&lab);
+    verify::transactions(&endpoint, &acks).into_result().unwrap();
+    verify::amcheck(&lab).unwrap();
     verify_checksums(&ready(&lab));
     assert_same(&lab);
 }

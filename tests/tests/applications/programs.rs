@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use crate::common::{PATIENCE, assert_same, lab, ready, seconds, start, wait_other};
 use holdfast_tests::clock::wait_for;
-use holdfast_tests::demo::client::Endpoint;
-use holdfast_tests::demo::messages::{self, Publisher};
 use holdfast_tests::lab::LabOptions;
 use holdfast_tests::process::{ProcessId, run_ok, wait_child};
+use holdfast_tests::workload::client::Endpoint;
+use holdfast_tests::workload::messages::{self, Publisher};
 use rustix::process::Signal;
 
 const FAILOVERS: u64 = 3;
@@ -25,10 +25,7 @@ fn every_message_that_nats_acknowledged_is_there_once_after_three_failovers() {
         ..LabOptions::default()
     });
     ready(&lab);
-    let endpoint = Endpoint {
-        netns: lab.client_netns(),
-        vip: lab.vip(),
-    };
+    let endpoint = Endpoint::of(&lab);
     messages::make_stream(&endpoint).unwrap();
     let publisher = Publisher::start(endpoint.clone(), Duration::ZERO);
     for failover in 0..FAILOVERS {

@@ -9,6 +9,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, channel};
@@ -17,6 +18,8 @@ use std::time::{Duration, Instant};
 
 use holdfast_tests::clock::{now, pause, wait_for, wait_for_status};
 use holdfast_tests::lab::{CheckVerdict, Lab, LabOptions, Node};
+use holdfast_tests::process::run_ok;
+use holdfast_tests::workload::pattern::Pattern;
 use parking_lot::Mutex;
 use rustix::process::Signal;
 
@@ -159,14 +162,9 @@ pub(crate) fn content(path: &Path) -> Vec<u8> {
 
 pub(crate) const RECORD: usize = 512;
 
-/// Returns the content of a numbered record. Every byte depends on the number.
-pub(crate) fn record(number: u64) -> [u8; RECORD] {
-    let mut bytes = [0; RECORD];
-    blake3::Hasher::new()
-        .update(&number.to_le_bytes())
-        .finalize_xof()
-        .fill(&mut bytes);
-    bytes
+/// The content of every file of records, whatever its name.
+fn records() -> Pattern {
+    Pattern::of("records")
 }
 
 /// A thread that appends numbered records to a file until it is stopped or fails, and counts the acknowledged ones.
@@ -210,11 +208,11 @@ impl Appender {
 
 fn append(path: &Path, sync: bool, count: &AtomicU64, until: &AtomicBool) -> io::Result<()> {
     let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-    for number in 0.. {
+    for number in 0_u64.. {
         if until.load(Ordering::SeqCst) {
             break;
         }
-        file.write_all(&record(number))?;
+        file.write_all(&records().bytes(number * RECORD as u64, RECORD))?;
         if sync {
             file.sync_data()?;
         }
@@ -233,12 +231,7 @@ pub(crate) fn assert_records(path: &Path, acknowledged: u64) {
         found >= acknowledged,
         "{name}: {found} records of {acknowledged} acknowledged ones"
     );
-    for (number, bytes) in (0..).zip(bytes.chunks(RECORD)) {
-        assert!(
-            bytes == &record(number)[..bytes.len()],
-            "{name}: record {number} is wrong"
-        );
-    }
+    assert_eq!(records().first_difference(0, &bytes), None, "{name} has a wrong byte");
 }
 
 /// A thread that repeatedly opens and reads a file. Tests use it to detect a mount that answers when it should not.
@@ -384,4 +377,23 @@ pub(crate) fn stop(node: &Node) {
 pub(crate) fn holds_vip(lab: &Lab, node: &str) -> bool {
     let output = lab.exec(node, &["ip", "-o", "-4", "addr", "show"]).unwrap();
     String::from_utf8_lossy(&output.stdout).contains(&format!(" {}/", lab.vip()))
+}
+
+/// Returns a command's standard output, followed by its standard error.
+pub(crate) fn all_output(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
+}
+
+/// Runs `ip` on the node, with these arguments separated by spaces.
+pub(crate) fn ip(node: &Node, arguments: &str) {
+    run_ok(node.command("ip").unwrap().args(arguments.split(' ')), PATIENCE).unwrap();
+}
+
+/// Runs a switchover on `asked`, with retries: a node that has just started is not yet ready to take over.
+pub(crate) fn switch(asked: &Node, to: &Node) {
+    wait_for("the switchover", PATIENCE, || {
+        let mut command = asked.command("holdfast")?;
+        run_ok(command.args(["switchover", "--to", to.name()]), seconds(60)).map(Some)
+    })
+    .unwrap();
 }

@@ -8,17 +8,12 @@ use std::time::Duration;
 use super::apart::apart;
 use super::{PATIENCE, Pending};
 use holdfast_tests::clock::pause;
+use holdfast_tests::workload::pattern;
 
 const VERSION_BYTES: usize = 150_000;
 
 pub(crate) fn version(number: u64) -> Vec<u8> {
-    let mut bytes = vec![0; VERSION_BYTES];
-    blake3::Hasher::new()
-        .update(&number.to_le_bytes())
-        .finalize_xof()
-        .fill(&mut bytes);
-    bytes[..8].copy_from_slice(&number.to_le_bytes());
-    bytes
+    pattern::version(number, VERSION_BYTES)
 }
 
 /// Starts a thread that keeps replacing a file by rename, without any fsync, until an error occurs. Returns after the
@@ -46,6 +41,5 @@ pub(crate) fn replace(dir: PathBuf) -> Pending<u64> {
 
 /// Returns the version number if `bytes` are exactly one complete version.
 pub(crate) fn version_in(bytes: &[u8]) -> Option<u64> {
-    let number = u64::from_le_bytes(bytes.get(..8)?.try_into().ok()?);
-    (bytes == version(number)).then_some(number)
+    pattern::version_in(bytes, VERSION_BYTES)
 }

@@ -7,10 +7,11 @@ use crate::common::{
 };
 use crate::failover::takeover::{settled, wait_gone};
 use holdfast_tests::clock::{pause, wait_for};
-use holdfast_tests::demo::client::{Endpoint, psql};
-use holdfast_tests::demo::postgresql::PORT;
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use holdfast_tests::process::run_ok;
+use holdfast_tests::workload::client::{Endpoint, psql};
+use holdfast_tests::workload::postgresql::PORT;
+use holdfast_tests::workload::verify;
 use rustix::process::Signal;
 
 /// Returns options with a PBX of two processes. One syncs writes to the mount and ends the unit at its first error. The
@@ -29,12 +30,7 @@ fn ticks(node: &Node) -> u64 {
 }
 
 pub(crate) fn wait_unit(node: &Node, state: &str) {
-    let has_state = || {
-        Ok(
-            (cluster_status::entry(&cluster_status::of_node(node)?, node.name())["units"][0]["state"] == state)
-                .then_some(()),
-        )
-    };
+    let has_state = || Ok(cluster_status::unit_is(&cluster_status::of_node(node)?, node.name(), state).then_some(()));
     wait_for(state, PATIENCE, has_state).unwrap_or_else(|error| panic!("{error:#}\n{}", node.log_tails(30)));
 }
 
@@ -118,10 +114,7 @@ fn postgresql_under_load_survives_a_freeze_of_all_stores() {
         units: postgres::unit(),
         ..disks.options()
     });
-    let endpoint = Endpoint {
-        netns: lab.client_netns(),
-        vip: lab.vip(),
-    };
+    let endpoint = Endpoint::of(&lab);
     postgres::sql(
         &endpoint,
         seconds(120),
@@ -144,14 +137,13 @@ fn postgresql_under_load_survives_a_freeze_of_all_stores() {
     for _ in 0..4 {
         pause(seconds(3));
         let view = lab.status().unwrap();
-        let is_ready = |node: &&Node| cluster_status::entry(&view, node.name())["could_take_over"] == true;
         assert!(
-            view["active"] == active.name() && lab.others(active.name()).iter().all(is_ready),
+            view["active"] == active.name() && cluster_status::is_redundant(&view, active.name()),
             "{view:#}"
         );
     }
     postgres::sql(&endpoint, PATIENCE, "insert into done default values");
     session.within(PATIENCE).unwrap().unwrap();
     assert!(!log(&active, "vip-agent").contains("[unit-restarted]"));
-    postgres::amcheck(&lab);
+    verify::amcheck(&lab).unwrap();
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::common::sampler::Sampler;
 use crate::common::{PATIENCE, content, holds_vip, lab, log, pbx, ready, seconds, wait_other, write_synced};
 use holdfast_tests::clock::{pause, wait_for};
-use holdfast_tests::faults::outage;
+use holdfast_tests::faults::Fault;
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use holdfast_tests::process::{ProcessId, run_with_input};
 use rustix::process::Signal;
@@ -25,9 +25,8 @@ pub(crate) fn settled(lab: &Lab) -> (Node, ProcessId) {
     let active = ready(lab);
     let pbx = wait_for("a PBX and two ready standbys", PATIENCE, || {
         let view = lab.status()?;
-        let is_ready = |node: &&Node| cluster_status::entry(&view, node.name())["could_take_over"] == true;
         let pid = fs::read_to_string(active.dir().join("pbx.pid"))?.trim().parse()?;
-        Ok(ProcessId::of(pid).filter(|_| lab.others(active.name()).iter().all(is_ready)))
+        Ok(ProcessId::of(pid).filter(|_| cluster_status::is_redundant(&view, active.name())))
     });
     (active, pbx.unwrap())
 }
@@ -80,7 +79,8 @@ fn short_outages_leave_the_active_node_and_its_pbx_alone() {
     let lab = lab(with_pbx());
     let (active, pbx) = settled(&lab);
     for (is_silent, ms) in [(false, 1300), (true, 1300), (false, 2500), (true, 2500)] {
-        outage(&lab, active.name(), is_silent, Duration::from_millis(ms)).unwrap();
+        let length = Duration::from_millis(ms);
+        Fault::Outage { is_silent, length }.inject(&lab, &active).unwrap();
         pause(seconds(2));
         assert_eq!(settled(&lab).0.name(), active.name(), "{}", lab.log_tails(20));
         assert!(pbx.alive() && holds_vip(&lab, active.name()), "{}", lab.log_tails(20));

@@ -344,11 +344,7 @@ fn active_without_memory(lab: &Lab, first: &Node, prepare: impl FnOnce(&Node)) -
 }
 
 pub(crate) fn switch(lab: &Lab, to: &Node) {
-    wait_for("the switch", PATIENCE, || {
-        let output = lab.exec(to.name(), &["holdfast", "switchover", "--to", to.name()])?;
-        Ok(output.status.success().then_some(()))
-    })
-    .unwrap();
+    crate::common::switch(to, to);
     assert_eq!(lab.wait_active(PATIENCE).unwrap(), to.name());
 }
 

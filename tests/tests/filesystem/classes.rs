@@ -3,7 +3,6 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::fd::IntoRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,6 +15,7 @@ use crate::common::{
 };
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{LabOptions, Node, cluster_status};
+use holdfast_tests::workload::writers::close;
 use rustix::fs::lgetxattr;
 
 const MIB: usize = 1 << 20;
@@ -49,15 +49,6 @@ fn assert_sealed(path: &Path, bytes: &[u8]) {
 fn directories(active: &Node) {
     for class in CLASSES {
         directory_of(class, &active.mnt());
-    }
-}
-
-/// Closes the file and returns the result of close(2), which dropping a `File` would discard.
-fn close(file: File) -> io::Result<()> {
-    // SAFETY: `into_raw_fd` transfers ownership of the descriptor, and it is closed only here.
-    match unsafe { libc::close(file.into_raw_fd()) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
     }
 }
 

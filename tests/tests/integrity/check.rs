@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::common::{PATIENCE, Pending, apart::apart, assert_same, lab, lab_for, ready, seconds, start, write_synced};
+use crate::common::{
+    PATIENCE, Pending, all_output, apart::apart, assert_same, lab, lab_for, ready, seconds, start, write_synced,
+};
 use holdfast_storage::data;
 use holdfast_storage::types::Ino;
 use holdfast_tests::clock::now;
@@ -181,9 +183,7 @@ fn under_the_heaviest_load_no_difference_is_seen() {
     while began.elapsed() < length || checks < 2 {
         for words in [&["holdfast", "check"][..], &["holdfast", "check", "--quick"]] {
             let output = active.exec_within(words, seconds(300)).unwrap();
-            let text = [&output.stdout, &output.stderr]
-                .map(|text| String::from_utf8_lossy(text).into_owned())
-                .concat();
+            let text = all_output(&output);
             if output.status.code() == Some(INCOMPLETE) {
                 // A busy node that answers too late must make the check incomplete, and must not be reported as a
                 // difference.

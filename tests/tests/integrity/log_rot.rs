@@ -70,8 +70,7 @@ fn the_role_moves_to_a_node_whose_log_can_be_read() {
     active.kill().unwrap();
     active.start().unwrap();
     wait_logged(&active, "holdfast", &["corrupt at log/"]);
-    active.kill().unwrap();
-    fs::remove_dir_all(active.dir().join("store")).unwrap();
+    active.lose_store().unwrap();
     active.start().unwrap();
     lab.wait_all_up_to_date(seconds(90)).unwrap();
     assert_same(&lab);

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use crate::common::{
-    Appender, PATIENCE, SLACK, assert_records, assert_same, content, lab, ready, seconds, start, stop, wait_logged,
-    wait_other, wait_problem, write,
+    Appender, PATIENCE, SLACK, all_output, assert_records, assert_same, content, lab, ready, seconds, start, stop,
+    switch, wait_logged, wait_other, wait_problem, write,
 };
 use bytes::Bytes;
 use holdfast_storage::data::{self, sums};
@@ -85,17 +85,8 @@ fn read_through(path: &Path) -> std::io::Result<Vec<u8>> {
 fn holdfast(node: &Node, words: &[&str]) -> (Output, String) {
     let words: Vec<&str> = ["holdfast"].iter().chain(words).copied().collect();
     let output = node.exec_within(&words, seconds(60)).unwrap();
-    let said = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
-    (output, said.concat())
-}
-
-/// Switches over, with retries: a node that has just started is not yet ready to take over.
-fn switch(from: &Node, to: &Node) {
-    let switched = wait_for("the switch", PATIENCE, || {
-        let (output, _) = holdfast(from, &["switchover", "--to", to.name()]);
-        Ok(output.status.success().then_some(()))
-    });
-    switched.unwrap();
+    let said = all_output(&output);
+    (output, said)
 }
 
 fn notices(node: &Node) -> String {
@@ -529,7 +520,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
         // If the third node could not take over, it would be correct for the divergent node to do so.
         wait_for("the third node to be able to take over", PATIENCE, || {
             let view = lab.status()?;
-            Ok((cluster_status::entry(&view, third.name())["could_take_over"] == true).then_some(()))
+            Ok(cluster_status::could_take_over(&view, third.name()).then_some(()))
         })
         .unwrap();
         before.kill().unwrap();
@@ -612,8 +603,7 @@ fn a_copy_of_one_of_two_that_differ_outvotes_nobody() {
     let [apart, copied] = [0, 1].map(|at| lab.others(active.name())[at].clone());
     change_store(&lab, &apart, |_| vec![Change::Delete(key::dirent(Ino::ROOT, b"file"))]);
     let active = ready(&lab);
-    copied.kill().unwrap();
-    std::fs::remove_dir_all(copied.dir().join("store")).unwrap();
+    copied.lose_store().unwrap();
     let (output, said) = holdfast(&apart, &["scrub"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
     wait_notice(&active, "the replicas differ", true);
@@ -627,8 +617,7 @@ fn a_copy_of_one_of_two_that_differ_outvotes_nobody() {
         "{said}"
     );
     // The operator decides which replica is wrong, and wipes it.
-    apart.kill().unwrap();
-    std::fs::remove_dir_all(apart.dir().join("store")).unwrap();
+    apart.lose_store().unwrap();
     apart.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     wait_notice(&active, "[replicas-differ]", false);

@@ -7,14 +7,15 @@ use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use serde_json::Value;
 
-use crate::common::{Appender, PATIENCE, lab, pbx, ready, seconds, status, wait_other, wait_problem, write_synced};
+use crate::common::{
+    Appender, PATIENCE, all_output, lab, pbx, ready, seconds, status, wait_other, wait_problem, write_synced,
+};
 use crate::replication::copies::outrun_the_log;
 
 /// Returns the exit code and all output.
 fn run(node: &Node, words: &[&str]) -> (i32, String) {
     let output = node.exec_within(words, PATIENCE).unwrap();
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    (output.status.code().unwrap(), text)
+    (output.status.code().unwrap(), all_output(&output))
 }
 
 fn wait_health(node: &Node, code: i32) {

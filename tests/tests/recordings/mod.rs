@@ -12,6 +12,7 @@ use std::process::{Command, Output, Stdio};
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{LabOptions, Node};
 use holdfast_tests::process::run_ok;
+use holdfast_tests::workload::pattern::noise;
 use serde_json::Value;
 
 use crate::common::classes::directory_of;
@@ -22,14 +23,6 @@ fn options() -> LabOptions {
         agent: false,
         ..LabOptions::default()
     }
-}
-
-/// Returns pseudo-random bytes that depend only on the seed.
-fn noise(seed: u64, len: usize) -> Vec<u8> {
-    let mut bytes = vec![0; len];
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
-    bytes
 }
 
 /// A WAV file of 8 kHz and one channel as a recorder leaves it in mid-call, with both sizes still zero.

@@ -15,34 +15,21 @@ use crate::common::{
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 use holdfast_tests::process::run_ok;
+use holdfast_tests::workload::pattern::noise;
 
 const MIB: usize = 1 << 20;
 /// The size of a lab's log in MiB.
 const LOG: usize = 64;
 
-/// Returns pseudo-random bytes that depend only on the seed.
-fn bytes(seed: u64, len: usize) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut out = Vec::with_capacity(len + 8);
-    while out.len() < len {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        out.extend(state.to_le_bytes());
-    }
-    out.truncate(len);
-    out
-}
-
 /// Creates a large file, many small ones, a sparse file, links and an unusual mode.
 fn make_tree(mnt: PathBuf) {
     let made = apart(move || {
-        fs::write(mnt.join("large"), bytes(1, 40 * MIB))?;
+        fs::write(mnt.join("large"), noise(1, 40 * MIB))?;
         fs::create_dir(mnt.join("small"))?;
         for number in 0..400_u64 {
             fs::write(
                 mnt.join(format!("small/{number}")),
-                bytes(number, 100 + 40 * number as usize),
+                noise(number, 100 + 40 * number as usize),
             )?;
         }
         File::create(mnt.join("sparse"))?.write_all_at(b"far", 3 << 40)?;
@@ -76,7 +63,7 @@ pub(crate) fn outrun_the_log(mnt: PathBuf) {
     let made = apart(move || {
         let file = File::create(mnt.join("churned"))?;
         for round in 0..(3 * LOG as u64 / 8) {
-            file.write_all_at(&bytes(round, 8 * MIB), 0)?;
+            file.write_all_at(&noise(round, 8 * MIB), 0)?;
             file.sync_all()?;
         }
         io::Result::Ok(())
@@ -85,8 +72,7 @@ pub(crate) fn outrun_the_log(mnt: PathBuf) {
 }
 
 pub(crate) fn lose_store(node: &Node) {
-    node.kill().unwrap();
-    fs::remove_dir_all(node.dir().join("store")).unwrap();
+    node.lose_store().unwrap();
 }
 
 /// Returns the number of data bytes that the node received in its last resync, according to its log output.
@@ -110,8 +96,8 @@ fn serves_alone_with(lab: &Lab, copied: &Node) {
     })
     .unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(20)));
     lab.wait_writable(copied.name(), PATIENCE).unwrap();
-    assert_eq!(content(&copied.mnt().join("large")), bytes(1, 40 * MIB));
-    assert_eq!(content(&copied.mnt().join("small/399")), bytes(399, 100 + 40 * 399));
+    assert_eq!(content(&copied.mnt().join("large")), noise(1, 40 * MIB));
+    assert_eq!(content(&copied.mnt().join("small/399")), noise(399, 100 + 40 * 399));
 }
 
 #[test]
@@ -216,7 +202,7 @@ fn a_copy_that_is_broken_off_goes_on() {
     assert_same(&lab);
     let now_active = lab.wait_ready(PATIENCE).unwrap();
     assert_records(&lab.node(&now_active).mnt().join("records"), acknowledged);
-    assert_eq!(content(&lab.node(&now_active).mnt().join("large")), bytes(1, 40 * MIB));
+    assert_eq!(content(&lab.node(&now_active).mnt().join("large")), noise(1, 40 * MIB));
 }
 
 /// An interrupted resync must keep its progress. Otherwise a large store would never arrive over an unreliable link.
@@ -230,7 +216,7 @@ fn a_node_that_loses_both_peers_during_its_resync_has_its_earlier_state() {
         File::options()
             .write(true)
             .open(mnt.join("large"))?
-            .write_all_at(&bytes(2, 40 * MIB), 0)?;
+            .write_all_at(&noise(2, 40 * MIB), 0)?;
         fs::remove_dir_all(mnt.join("small"))
     });
     changed.within(seconds(120)).unwrap().unwrap();
@@ -247,8 +233,8 @@ fn a_node_that_loses_both_peers_during_its_resync_has_its_earlier_state() {
     let export = |name: &str| {
         let out = lab.dir().join(name);
         let said = run(&format!("holdfast export --config $config --out {}", out.display()));
-        assert!(content(&out.join("large")) == bytes(1, 40 * MIB), "{name}");
-        assert_eq!(content(&out.join("small/399")), bytes(399, 100 + 40 * 399));
+        assert!(content(&out.join("large")) == noise(1, 40 * MIB), "{name}");
+        assert_eq!(content(&out.join("small/399")), noise(399, 100 + 40 * 399));
         assert!(!out.join("churned").exists());
         said
     };
@@ -359,7 +345,7 @@ fn an_old_store_that_comes_back_after_a_copy_is_copied_over() {
     // The cluster then survives a failover.
     active.kill().unwrap();
     let next = wait_other(&lab, &active);
-    assert_eq!(content(&next.mnt().join("large")), bytes(1, 40 * MIB));
+    assert_eq!(content(&next.mnt().join("large")), noise(1, 40 * MIB));
 }
 
 /// A machine that is restored from a disk snapshot has the same store id, but lacks the entries that it acknowledged
@@ -573,5 +559,5 @@ fn the_last_node_with_the_data_is_not_copied_over() {
         "{}",
         String::from_utf8_lossy(&exported.stderr)
     );
-    assert_eq!(fs::read(out.join("large")).unwrap(), bytes(1, 40 * MIB));
+    assert_eq!(fs::read(out.join("large")).unwrap(), noise(1, 40 * MIB));
 }

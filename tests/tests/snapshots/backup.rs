@@ -5,13 +5,13 @@ use std::path::Path;
 use std::process::Stdio;
 
 use super::{roles, sh, text, try_sh, without_agent};
-use crate::applications::postgres::{amcheck, sql, unit};
+use crate::applications::postgres::{sql, unit};
 use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start, status, wait_problem};
 use holdfast_tests::clock::wait_for;
-use holdfast_tests::demo::client::{Client, Endpoint};
-use holdfast_tests::demo::{postgresql, service, verify};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 use holdfast_tests::process::run_ok;
+use holdfast_tests::workload::client::{Client, Endpoint};
+use holdfast_tests::workload::{postgresql, service, verify};
 
 const RECORDINGS: usize = 200;
 /// Prints the name and the size of each recording.
@@ -30,13 +30,6 @@ pub(super) fn settings(directory: &Path) -> String {
         "export RESTIC_REPOSITORY={directory}/repository RESTIC_CACHE_DIR={directory}/cache RESTIC_PASSWORD=test \
          HOLDFAST_BACKUP_KEEP='--keep-last 1';"
     )
-}
-
-pub(super) fn endpoint(lab: &Lab) -> Endpoint {
-    Endpoint {
-        netns: lab.client_netns(),
-        vip: lab.vip(),
-    }
 }
 
 /// Runs the backup script on all three nodes at once, as their systemd timers do.
@@ -83,7 +76,7 @@ fn a_backup_under_pgbench_and_200_recordings_restores_into_a_new_cluster() {
     };
     let old = lab_for(options, seconds(600));
     let table = "CREATE TABLE demo (number bigint PRIMARY KEY, at timestamptz DEFAULT now())";
-    sql(&endpoint(&old), seconds(120), table);
+    sql(&Endpoint::of(&old), seconds(120), table);
     let active = ready(&old);
     sh(&active, work, &format!("{restic} restic init"));
     let pgbench = |arguments: &[&str]| {
@@ -98,9 +91,9 @@ fn a_backup_under_pgbench_and_200_recordings_restores_into_a_new_cluster() {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    let client = Client::start(endpoint(&old));
+    let client = Client::start(Endpoint::of(&old));
     let history = |lab: &Lab| -> u64 {
-        let count = sql(&endpoint(lab), seconds(120), "SELECT count(*) FROM pgbench_history");
+        let count = sql(&Endpoint::of(lab), seconds(120), "SELECT count(*) FROM pgbench_history");
         count.trim().parse().unwrap()
     };
     let under_load = wait_for("the load", seconds(120), || {
@@ -134,7 +127,7 @@ fn a_backup_under_pgbench_and_200_recordings_restores_into_a_new_cluster() {
         ..LabOptions::default()
     };
     let new = lab_for(options, seconds(600));
-    sql(&endpoint(&new), seconds(120), "SELECT 1");
+    sql(&Endpoint::of(&new), seconds(120), "SELECT 1");
     let active = ready(&new);
     sh(
         &active,
@@ -142,12 +135,11 @@ fn a_backup_under_pgbench_and_200_recordings_restores_into_a_new_cluster() {
         &format!("{restic} holdfast backup restore --yes --work-dir ."),
     );
     assert!(history(&new) >= transactions);
-    let finding = verify::transactions(&endpoint(&new), &acks);
-    assert!(finding.holds, "{}", finding.sentence);
+    verify::transactions(&Endpoint::of(&new), &acks).into_result().unwrap();
     let is_balanced = "SELECT (SELECT sum(abalance) FROM pgbench_accounts) = (SELECT sum(delta) FROM pgbench_history) \
                        AND (SELECT sum(bbalance) FROM pgbench_branches) = (SELECT sum(delta) FROM pgbench_history)";
-    assert_eq!(sql(&endpoint(&new), PATIENCE, is_balanced).trim(), "t");
-    amcheck(&new);
+    assert_eq!(sql(&Endpoint::of(&new), PATIENCE, is_balanced).trim(), "t");
+    verify::amcheck(&new).unwrap();
     sh(
         &active,
         &active.mnt(),

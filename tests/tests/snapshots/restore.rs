@@ -2,12 +2,14 @@
 
 use std::fs;
 
-use super::backup::{endpoint, script, settings};
+use super::backup::{script, settings};
 use super::{roles, sh, text, try_sh, without_agent};
-use crate::applications::postgres::{amcheck, sql, unit};
+use crate::applications::postgres::{sql, unit};
 use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start, status, wait_other, wait_problem};
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{LabOptions, Node};
+use holdfast_tests::workload::client::Endpoint;
+use holdfast_tests::workload::verify;
 
 #[test]
 fn a_restore_after_a_broken_schema_survives_a_cut_and_keeps_newer_recordings() {
@@ -19,7 +21,7 @@ fn a_restore_after_a_broken_schema_survives_a_cut_and_keeps_newer_recordings() {
         ..LabOptions::default()
     };
     let lab = lab_for(options, seconds(600));
-    let query = |statement| sql(&endpoint(&lab), seconds(180), statement);
+    let query = |statement| sql(&Endpoint::of(&lab), seconds(180), statement);
     query(
         "CREATE TABLE calls (id int PRIMARY KEY, caller int); INSERT INTO calls SELECT n, n FROM generate_series(1, 9000) n",
     );
@@ -85,7 +87,7 @@ fn a_restore_after_a_broken_schema_survives_a_cut_and_keeps_newer_recordings() {
         query("SELECT count(caller) FROM calls WHERE to_regclass('upgraded') IS NULL").trim(),
         "9000"
     );
-    amcheck(&lab);
+    verify::amcheck(&lab).unwrap();
     assert_eq!(
         sh(third, &third.mnt(), "cd pbx/recordings; cat old day/new"),
         "old\nnew\n"

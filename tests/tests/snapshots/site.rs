@@ -6,12 +6,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use holdfast_tests::clock::wait_for;
-use holdfast_tests::demo::postgresql;
 use holdfast_tests::lab::LabOptions;
 use holdfast_tests::lab::options::find_binaries;
 use holdfast_tests::process::run_ok;
+use holdfast_tests::workload::client::Endpoint;
+use holdfast_tests::workload::postgresql;
 
-use super::backup::endpoint;
 use super::{sh, without_agent};
 use crate::applications::postgres::{sql, unit};
 use crate::common::{DROP_COPIED_MOUNTS, PATIENCE, lab_for, ready, seconds, status};
@@ -62,7 +62,7 @@ fn a_fourth_machine_serves_the_database_without_the_deleted_recordings() {
         },
         seconds(900),
     );
-    sql(&endpoint(&old), seconds(120), "SELECT 1");
+    sql(&Endpoint::of(&old), seconds(120), "SELECT 1");
     let (active, vip) = (ready(&old), old.vip().to_string());
     let pgbench = |arguments: &[&str]| {
         let mut command = old
@@ -81,7 +81,7 @@ fn a_fourth_machine_serves_the_database_without_the_deleted_recordings() {
         .spawn()
         .unwrap();
     let count = || {
-        sql(&endpoint(&old), PATIENCE, "SELECT count(*) FROM pgbench_history")
+        sql(&Endpoint::of(&old), PATIENCE, "SELECT count(*) FROM pgbench_history")
             .trim()
             .parse::<u64>()
             .unwrap()

@@ -72,7 +72,7 @@ impl Cluster {
     fn wait_serving(&self, node: &Node, containers: &[&str]) {
         wait(node, "the PBX to be healthy", || {
             let view = cluster_status::of_node(node).unwrap_or_default();
-            let is_healthy = cluster_status::entry(&view, node.name())["units"][0]["state"] == "healthy";
+            let is_healthy = cluster_status::unit_is(&view, node.name(), "healthy");
             is_healthy && self.engine(node).running() == containers
         });
     }
@@ -231,7 +231,7 @@ fn a_switchover_stops_the_services_in_reverse_order(cluster: &Cluster, from: &No
     holdfast(from, &["clear"]);
     wait(to, "the node to be eligible again", || {
         let view = cluster_status::of_node(from).unwrap_or_default();
-        cluster_status::entry(&view, to.name())["could_take_over"] == true
+        cluster_status::could_take_over(&view, to.name())
     });
     holdfast(from, &["switchover", "--to", to.name()]);
     // The containers on `to` last ran on a mount that has since ended. They exit if they cannot write.

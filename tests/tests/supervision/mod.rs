@@ -41,10 +41,14 @@ fn lab_with(units: &str) -> (Lab, Node) {
     (lab, active)
 }
 
+fn wait_ready(node: &Node) {
+    holdfast(node, &format!("wait --node {} --timeout 60", node.name())).unwrap();
+}
+
 fn wait_unit(lab: &Lab, node: &Node, state: &str) {
     let reached = wait_for("the unit's state", PATIENCE, || {
         let view = lab.status()?;
-        Ok((cluster_status::entry(&view, node.name())["units"][0]["state"] == state).then_some(()))
+        Ok(cluster_status::unit_is(&view, node.name(), state).then_some(()))
     });
     reached.unwrap_or_else(|error| panic!("{error:#}: {state}\n{}", lab.log_tails(30)));
 }

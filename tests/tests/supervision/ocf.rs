@@ -4,9 +4,9 @@ use std::fs;
 use std::process::Command;
 
 use holdfast_tests::clock::wait_for;
-use holdfast_tests::demo::postgresql::{AS_POSTGRES, programs};
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use holdfast_tests::process::{ProcessId, run_ok};
+use holdfast_tests::workload::postgresql::{AS_POSTGRES, programs};
 use rustix::process::Signal;
 
 use crate::common::{PATIENCE, lab, packages, ready, seconds, wait_other, wait_problem};
@@ -71,7 +71,7 @@ fn wait_server(node: &Node, former: Option<ProcessId>) -> ProcessId {
         let pid_file = fs::read_to_string(node.mnt().join("data/postmaster.pid"))?;
         let server = ProcessId::of(pid_file.lines().next().unwrap_or_default().parse()?);
         let view = cluster_status::of_node(node)?;
-        let is_healthy = cluster_status::entry(&view, node.name())["units"][0]["state"] == "healthy";
+        let is_healthy = cluster_status::unit_is(&view, node.name(), "healthy");
         Ok(server.filter(|_| is_healthy && server != former && pid_file.contains("ready")))
     });
     server.unwrap()

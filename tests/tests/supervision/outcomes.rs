@@ -5,7 +5,7 @@ use std::fs;
 use holdfast_tests::lab::{Lab, Node};
 use serde_json::Value;
 
-use super::{holdfast, lab_with};
+use super::{holdfast, lab_with, wait_ready};
 use crate::common::{PATIENCE, seconds, start, status, wait_problem};
 
 /// A PBX unit that exits if the node has the file `broken`, and does not finish starting while it has the file `slow`.
@@ -24,10 +24,6 @@ fn cluster() -> (Lab, [Node; 3]) {
     wait_ready(&second);
     wait_ready(&third);
     (lab, [active, second, third])
-}
-
-fn wait_ready(node: &Node) {
-    holdfast(node, &format!("wait --node {} --timeout 60", node.name())).unwrap();
 }
 
 fn mark(node: &Node, file: &str) {

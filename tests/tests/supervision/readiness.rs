@@ -7,7 +7,7 @@ use std::process::Command;
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{LabOptions, Node};
 
-use super::{holdfast, lab_with, wait_unit};
+use super::{holdfast, lab_with, wait_ready, wait_unit};
 use crate::common::{lab, ready, seconds, status, wait_other, wait_problem, wait_status};
 
 fn wait_finding(node: &Node, id: &str, detail: &str) {
@@ -15,10 +15,6 @@ fn wait_finding(node: &Node, id: &str, detail: &str) {
     let found = wait_for(id, seconds(40), || Ok(status(node).lines().any(is_named).then_some(())));
     found.unwrap_or_else(|_| panic!("no {id} with {detail}:\n{}", status(node)));
     wait_status(node, &[&format!("{}: no, because", node.name())]);
-}
-
-fn wait_ready(node: &Node) {
-    holdfast(node, &format!("wait --node {} --timeout 60", node.name())).unwrap();
 }
 
 #[test]

@@ -6,7 +6,7 @@ use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{LabOptions, Node, cluster_status};
 
 use super::{holdfast, lab_with, wait_no_alarm, wait_unit};
-use crate::common::{PATIENCE, lab, ready, seconds, status, wait_problem};
+use crate::common::{PATIENCE, ip, lab, ready, seconds, status, wait_problem};
 
 /// This PBX opens its TLS port only once its node has a certificate. The web server is not critical, and works on the same
 /// condition.
@@ -30,12 +30,6 @@ while not os.path.exists("{dir}/certificate"): time.sleep(0.1)
 port = socket.create_server(("", 443))
 time.sleep(1e5)"""]
 "#;
-
-fn ip(node: &Node, command: &str) {
-    let words: Vec<&str> = ["ip"].into_iter().chain(command.split(' ')).collect();
-    let output = node.exec_within(&words, PATIENCE).unwrap();
-    assert!(output.status.success(), "ip {command}: {output:?}");
-}
 
 /// Gives the node a certificate, and leaves the agent and the daemon the time to record the new port.
 fn open_tls_port(node: &Node) {
@@ -99,7 +93,7 @@ fn a_missing_network_is_an_alarm_that_changes_no_grade_and_outlasts_the_referenc
             &[standby.name(), &what, "no route to 10.201.0.0/24"],
         );
         let view = lab.status().unwrap();
-        assert_eq!(cluster_status::entry(&view, standby.name())["could_take_over"], true);
+        assert!(cluster_status::could_take_over(&view, standby.name()));
     }
     assert!(!status(&first).contains("172.17"));
 

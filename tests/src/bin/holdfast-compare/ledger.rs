@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use holdfast_tests::clock::{Deadline, pause, unix_ms};
-use holdfast_tests::demo::pattern::Pattern;
+use holdfast_tests::workload::pattern::Pattern;
 use serde::{Deserialize, Serialize};
 
 use crate::guests::{HARNESS, MOUNT};

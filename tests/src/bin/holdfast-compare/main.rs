@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand, ValueEnum as _};
-use holdfast_tests::clock::pause;
 use holdfast_tests::lab::netns::Netns;
+use holdfast_tests::lab::program::exit_code;
 use holdfast_tests::signals;
 
 use contender::Contender;
@@ -107,13 +107,7 @@ fn main() -> ExitCode {
         }
         Part::Hang { processes } => hang::hang(&processes),
     };
-    let Err(error) = outcome else { return ExitCode::SUCCESS };
-    if signals::are_cleaning_up() {
-        // The thread that received the signal is cleaning up and will end this process.
-        pause(Duration::from_secs(60));
-    }
-    eprintln!("holdfast-compare: {error:#}");
-    ExitCode::FAILURE
+    exit_code("holdfast-compare", outcome.map(|()| true))
 }
 
 fn run(options: &Options) -> Result<()> {

@@ -3,9 +3,10 @@
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use holdfast_fake_docker::Docker;
+use holdfast_tests::clock::unix_ms;
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::containers::engine::{Engine, write_image};
 use holdfast_tests::lab::LabOptions;
@@ -14,10 +15,6 @@ use serde_json::{Value, json};
 use crate::common::{lab, seconds};
 
 const LABELLED: &str = "filters=%7B%22label%22:%5B%22project%22%5D%7D";
-
-fn unix_ms() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
-}
 
 /// Notes each answer, as far as Holdfast reads it.
 struct Client<'a> {

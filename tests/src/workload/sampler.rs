@@ -3,7 +3,7 @@
 //! ever did one of these at the same time.
 //!
 //! The sampler is a separate process, which `Watcher` starts. If a process starts a program while it has a file open on
-//! a mount, the child inherits that file for a moment, and the start hangs if the mount hangs. The demo process
+//! a mount, the child inherits that file for a moment, and the start hangs if the mount hangs. The parent process
 //! therefore opens no such file during a fault.
 
 use std::fs::OpenOptions;
@@ -218,7 +218,7 @@ impl Watcher {
             drop(sender.send(text));
         });
         let line = line
-            .recv_timeout(Duration::from_secs(10))
+            .recv_timeout(Duration::from_secs(15))
             .context("the sampler does not answer")?;
         serde_json::from_str(&line).context("the sampler ended early")
     }
@@ -258,7 +258,7 @@ fn is_silenced(vip: Ipv4Addr) -> bool {
 }
 
 /// Returns whether an interface in the calling thread's network namespace has this address.
-pub(super) fn has_address(wanted: Ipv4Addr) -> bool {
+pub fn has_address(wanted: Ipv4Addr) -> bool {
     let mut list: *mut libc::ifaddrs = std::ptr::null_mut();
     // SAFETY: getifaddrs fills in the pointer or fails; the list is freed once, below.
     if unsafe { libc::getifaddrs(&raw mut list) } != 0 {

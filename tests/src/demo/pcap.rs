@@ -38,7 +38,7 @@ pub(super) fn packets(file: &[u8]) -> Result<Vec<Packet>> {
 pub(super) mod tests {
     use super::*;
 
-    pub(in crate::demo::calls) fn recording(packets: &[Packet]) -> Vec<u8> {
+    pub(in crate::demo) fn recording(packets: &[Packet]) -> Vec<u8> {
         let mut file = MAGIC.to_ne_bytes().to_vec();
         file.resize(FILE_HEADER_BYTES, 0);
         for packet in packets {

@@ -14,7 +14,8 @@ use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 
 use super::postgresql::{PORT, programs};
-use crate::clock::{now, pause};
+use crate::clock::{now, pause, wait_for};
+use crate::lab::Lab;
 use crate::lab::netns::Netns;
 
 /// The minimum time between the starts of two commits.
@@ -44,6 +45,15 @@ pub struct Endpoint {
     pub vip: Ipv4Addr,
 }
 
+impl Endpoint {
+    pub fn of(lab: &Lab) -> Self {
+        Self {
+            netns: lab.client_netns(),
+            vip: lab.vip(),
+        }
+    }
+}
+
 impl Client {
     pub fn start(endpoint: Endpoint) -> Self {
         Self::numbered(endpoint, 0)
@@ -69,12 +79,34 @@ impl Client {
         self.acks.lock().last().copied()
     }
 
+    /// Waits until a commit has been acknowledged after `moment`, and returns the time from then to the first one.
+    pub fn wait_commit_after(&self, moment: Instant, limit: Duration) -> Result<Duration> {
+        wait_for("a commit after the fault", limit, || {
+            let acks = self.acks.lock();
+            let first = acks.get(acks.partition_point(|ack| ack.at <= moment));
+            Ok(first.map(|ack| ack.at - moment))
+        })
+    }
+
     /// Stops the client and returns all acknowledgements, in order.
     pub fn stop(self) -> Vec<Ack> {
         self.stop.store(true, Ordering::Relaxed);
         drop(self.thread.join());
         std::mem::take(&mut *self.acks.lock())
     }
+}
+
+/// Finds the client's longest gap between acknowledgements from `fault` to `until`. Returns the time from the fault to
+/// the end of that gap, and the gap's length.
+pub fn silence(acks: &[Ack], fault: Instant, until: Instant) -> Option<(Duration, Duration)> {
+    let from = acks.partition_point(|ack| ack.at < fault).saturating_sub(1);
+    let window = acks.get(from..)?;
+    let pairs = window.windows(2).take_while(|pair| pair[1].at < until);
+    let longest = pairs.max_by_key(|pair| pair[1].at - pair[0].at)?;
+    Some((
+        longest[1].at.saturating_duration_since(fault),
+        longest[1].at - longest[0].at,
+    ))
 }
 
 fn work(endpoint: &Endpoint, before: u64, acks: &Mutex<Vec<Ack>>, stop: &AtomicBool) -> Result<()> {
@@ -171,4 +203,24 @@ pub fn psql(endpoint: &Endpoint) -> Result<Command> {
     command.args(["-X", "-q", "-A", "-t", "-d", &connection]);
     endpoint.netns.enter(&mut command)?;
     Ok(command)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{Ack, silence};
+    use crate::clock::now;
+
+    #[test]
+    fn silence_is_the_longest_pause_after_the_fault() {
+        let start = now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let acks: Vec<_> = [0, 10, 20, 30, 1530, 1540]
+            .into_iter()
+            .map(|ms| Ack { number: ms, at: at(ms) })
+            .collect();
+        let found = silence(&acks, at(35), at(5000));
+        assert_eq!(found, Some((Duration::from_millis(1495), Duration::from_millis(1500))));
+    }
 }

@@ -10,7 +10,6 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use super::fault::processes_named;
 use crate::clock::Deadline;
 use crate::lab::Node;
 use crate::process::ProcessId;
@@ -54,7 +53,7 @@ fn monitor(nodes: &[Node], stopped: &Receiver<()>) -> Writes {
     let mut positions: BTreeMap<(u64, i32), u64> = BTreeMap::new();
     while stopped.recv_timeout(SAMPLE_EVERY) == Err(RecvTimeoutError::Timeout) {
         if search.passed() {
-            for process in nodes.iter().flat_map(|node| processes_named(node, "rtpengine")) {
+            for process in nodes.iter().flat_map(|node| node.processes_named("rtpengine")) {
                 if !writes.writers.contains(&process) {
                     writes.writers.push(process);
                 }

@@ -1,4 +1,4 @@
-//! The data that the demo writes. Every byte is derived from the file's name and the byte's offset, so a file can be
+//! The data that tests write. Every byte is derived from the file's name and the byte's offset, so a file can be
 //! verified later without keeping a copy.
 
 /// The header of a 16-bit mono WAV file at 8 kHz whose sizes are not known yet, as a recorder leaves it during a call.
@@ -55,6 +55,27 @@ impl Pattern {
     }
 }
 
+/// Returns the content of a file that is replaced as a whole. It begins with the number of this version.
+pub fn version(number: u64, len: usize) -> Vec<u8> {
+    let mut bytes = Pattern::of(&format!("version-{number}")).bytes(0, len);
+    bytes[..8].copy_from_slice(&number.to_le_bytes());
+    bytes
+}
+
+/// Returns the number of the version if `bytes` are exactly one complete version of `len` bytes.
+pub fn version_in(bytes: &[u8], len: usize) -> Option<u64> {
+    let number = u64::from_le_bytes(bytes.get(..8)?.try_into().ok()?);
+    (bytes == version(number, len)).then_some(number)
+}
+
+/// Returns pseudo-random bytes, which can be neither compressed nor deduplicated.
+pub fn noise(seed: u64, len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
 /// The splitmix64 mixing function. Each input gives a different word, so the pattern has no long runs of zeros.
 fn mix(word: u64) -> u64 {
     let word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -65,7 +86,17 @@ fn mix(word: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::Pattern;
+    use super::{Pattern, version, version_in};
+
+    #[test]
+    fn a_mixture_of_two_versions_is_none() {
+        const LEN: usize = 64 << 10;
+        assert_eq!(version_in(&version(7, LEN), LEN), Some(7));
+        let mut mixed = version(7, LEN);
+        mixed[40_000..].copy_from_slice(&version(8, LEN)[40_000..]);
+        assert_eq!(version_in(&mixed, LEN), None);
+        assert_eq!(version_in(&version(7, LEN)[..50_000], LEN), None);
+    }
 
     #[test]
     fn pieces_fit_together_and_damage_is_found() {

@@ -72,14 +72,7 @@ impl<'a> Site<'a> {
         let active = self.wait_healthy()?;
         wait_for("two ready standbys", START_LIMIT, || {
             let view = self.lab.status()?;
-            for standby in self.lab.others(&active) {
-                let entry = cluster_status::entry(&view, standby.name());
-                ensure!(
-                    entry["could_take_over"] == true,
-                    "{} is not ready: {entry}",
-                    standby.name()
-                );
-            }
+            ensure!(cluster_status::is_redundant(&view, &active), "{}", view["nodes"]);
             Ok(Some(()))
         })?;
         Ok(active)

@@ -3,33 +3,33 @@
 //! measures how long writes wait, and verifies all acknowledged data.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Args;
 
-use super::client::{Ack, Client, Endpoint};
-use super::messages::{self, Publisher};
-use super::report::{table, verdict};
-use super::run::{Demo, FAILOVER_LIMIT, own_program, prepare_database, reckoning, say, with_lab};
-use super::sampler::Watcher;
-use super::service;
-use super::unit::Noted;
-use super::verify::{self, Finding};
-use crate::clock::{Deadline, now, pause};
-use crate::lab::{Lab, LabOptions, Node, usage};
+use super::{PASSED, lab_options, verify_all};
+use crate::clock::{Deadline, now, pause, wait_for};
+use crate::faults::Fault;
+use crate::lab::program::{own_program, say, with_lab};
+use crate::lab::{Lab, Node, cluster_status, usage};
+use crate::workload::client::{Ack, Client, silence};
+use crate::workload::ledger::Ledger;
+use crate::workload::messages::{self, Publisher};
+use crate::workload::sampler::Watcher;
+use crate::workload::verify::{self, Finding};
+use crate::workload::{CATCH_UP_LIMIT, FAILOVER_LIMIT, prepare_database, service};
 
-/// The log is large enough for the crashed node to catch up from it under this load, without a resync.
-const LOG_MIB: u64 = 1024;
 const CLIENTS: u64 = 4;
 /// The size of each client's range of transaction numbers. No client commits that many.
 const NUMBERS_EACH: u64 = 1 << 40;
 const MESSAGE_EVERY: Duration = Duration::from_millis(10);
 const TARGET: &str = "The target for p99 with 1,000 calls is a fifth of af2807b's, or a twentieth with write-behind.";
+/// How long the load runs after each step of the recovery from the crash.
+const STEADY: Duration = Duration::from_secs(8);
 const SAY_EVERY: Duration = Duration::from_secs(30);
 
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Args)]
 pub struct Options {
     /// Measure for the whole duration, and crash no node.
     #[arg(long)]
@@ -42,14 +42,8 @@ pub struct Options {
     binaries: Option<PathBuf>,
 }
 
-/// Runs the load on a lab in `dir`. Returns true if no acknowledged data is missing. Once `interrupted` is set, the
-/// signal handler takes the lab down.
-pub fn run(dir: &Path, length: Duration, calls: u32, interrupted: &AtomicBool) -> Result<bool> {
-    run_with(dir, length, calls, &Options::default(), interrupted)
-}
-
-/// Like `run`, with options.
-pub fn run_with(dir: &Path, length: Duration, calls: u32, options: &Options, interrupted: &AtomicBool) -> Result<bool> {
+/// Runs the load on a lab in `dir`. Returns true if no acknowledged data is missing.
+pub fn run(dir: &Path, length: Duration, calls: u32, options: &Options) -> Result<bool> {
     let began = now();
     let load = format!(
         "{calls} calls are recorded at once, {CLIENTS} clients commit, messages are published, a log is written"
@@ -58,77 +52,86 @@ pub fn run_with(dir: &Path, length: Duration, calls: u32, options: &Options, int
         began,
         &format!("three nodes in network namespaces of this machine; {load}"),
     );
-    let units = service::units(&own_program()?, calls)? + messages::UNIT;
-    let mut lab_options = LabOptions {
-        dir: Some(dir.to_owned()),
-        log_mib: LOG_MIB,
-        units,
-        binaries: options.binaries.as_ref().map(std::path::absolute).transpose()?,
-        ..LabOptions::default()
-    };
+    let mut lab_options = lab_options(calls)?;
+    lab_options.units += messages::UNIT;
+    lab_options.binaries = options.binaries.as_ref().map(std::path::absolute).transpose()?;
     if options.write_behind {
         lab_options = lab_options.set("recordings.write_behind", true);
     }
     let crashes = !options.no_crash && !options.write_behind;
-    with_lab(lab_options, interrupted, |lab| {
-        let endpoint = Endpoint {
-            netns: lab.client_netns(),
-            vip: lab.vip(),
-        };
-        prepare_database(lab, &endpoint)?;
+    with_lab(dir, lab_options, |lab| {
+        let endpoint = prepare_database(lab)?;
         messages::make_stream(&endpoint)?;
         let watcher = Watcher::start(&own_program()?, lab.dir())?;
         let client = |number| Client::numbered(endpoint.clone(), number * NUMBERS_EACH);
         let clients: Vec<_> = (0..CLIENTS).map(client).collect();
         let publisher = Publisher::start(endpoint.clone(), MESSAGE_EVERY);
-        let demo = Demo {
-            lab,
-            endpoint: endpoint.clone(),
-            began,
-        };
         let count = || clients.iter().map(|client| client.acks().len()).sum::<usize>();
         let work = |length: Duration| {
             let until = Deadline::after(length);
             while !until.passed() {
                 pause(SAY_EVERY.min(until.left()));
-                demo.say(&format!(
-                    "{} commits and {} messages acknowledged",
-                    count(),
-                    publisher.count()
-                ));
+                say(
+                    began,
+                    &format!("{} commits and {} messages acknowledged", count(), publisher.count()),
+                );
             }
         };
-        let undisturbed = measure(lab, || work(if crashes { length / 2 } else { length }))?;
-        let fault = crashes.then(|| demo.crash(&clients[0])).transpose()?;
+        let mut ledger = Ledger::default();
+        let undisturbed = measure(lab, &mut ledger, || work(if crashes { length / 2 } else { length }))?;
         if crashes {
+            crash(lab, &clients[0], began)?;
             work(length / 2);
         }
         let each: Vec<Vec<Ack>> = clients.into_iter().map(Client::stop).collect();
         let published = publisher.stop()?;
-        let (seen, all) = (watcher.finish()?, waits(verify::noted(lab, "recorder")?.micros));
-        demo.say("pausing the recorder and verifying the data");
+        let seen = watcher.finish()?;
+        ledger.read(lab, "recorder")?;
+        let all = waits(ledger.latencies_us().to_vec());
+        say(began, "pausing the recorder and verifying the data");
         let active = lab.wait_active(FAILOVER_LIMIT)?;
         service::hold(&lab.node(&active).dir().join("recorder.pid"))?;
-        let mut findings = reckoning(lab, &demo.endpoint, &each.concat(), &seen)?;
-        findings.push(Finding::of("messages", messages::verify(&demo.endpoint, published)));
-        let (sentences, good) = verdict(
-            &findings,
-            if crashes {
-                "a crash of the active node"
-            } else {
-                "this run"
-            },
-        );
-        if let Some(fault) = fault {
-            print!("\n{}", table(&[fault], &each[0]));
-        }
-        println!("\n{undisturbed}\n{TARGET}\nOver the whole run, {all}.\n\n{sentences}");
-        Ok(good)
+        let mut findings = verify_all(lab, &each.concat(), &seen)?;
+        findings.push(Finding::of("messages", messages::verify(&endpoint, published)));
+        println!("\n{undisturbed}\n{TARGET}\nOver the whole run, {all}.\n");
+        Ok(verify::report(&findings, PASSED))
     })
 }
 
+/// Crashes the active node, reports the failover, and lets the node catch up. Commits must go on after each step.
+fn crash(lab: &Lab, client: &Client, began: Instant) -> Result<()> {
+    let run_steadily = || {
+        let since = now();
+        pause(STEADY);
+        client.wait_commit_after(since, Duration::ZERO)
+    };
+    let from = lab.node(&lab.wait_active(FAILOVER_LIMIT)?);
+    say(began, &Fault::Crash.describe(from.name()));
+    let crashed = now();
+    Fault::Crash.inject(lab, from)?;
+    let to = lab.wait_active_other_than(from.name(), FAILOVER_LIMIT)?;
+    client.wait_commit_after(now(), FAILOVER_LIMIT)?;
+    // The status reports the last phase a moment after the VIP begins to work.
+    let phases = wait_for("the phases of the failover", Duration::from_secs(10), || {
+        let phases = cluster_status::entry(&lab.status()?, &to)["last_failover"].clone();
+        Ok(phases["units_ms"].as_u64().is_some_and(|ms| ms > 0).then_some(phases))
+    });
+    say(began, &format!("{to} has taken over: {}", phases.unwrap_or_default()));
+    if let Some((first, gap)) = silence(&client.acks(), crashed, now()) {
+        say(
+            began,
+            &format!("commits paused for {gap:.2?}, until {first:.2?} after the crash"),
+        );
+    }
+    run_steadily()?;
+    Fault::Crash.undo(lab, from)?;
+    lab.wait_all_up_to_date(CATCH_UP_LIMIT)?;
+    say(began, "all three nodes are up to date");
+    run_steadily().map(drop)
+}
+
 /// Describes what each node's daemon uses during `work`, and the latency of the recorder's writes in that time.
-fn measure(lab: &Lab, work: impl FnOnce()) -> Result<String> {
+fn measure(lab: &Lab, ledger: &mut Ledger, work: impl FnOnce()) -> Result<String> {
     let of_node = |node: &Node| {
         let [received, sent] = usage::network_bytes(node)?.map(|bytes| bytes * 8.0 / 1e6);
         let disk = usage::number(node, "holdfast", "io", "write_bytes:")? / 1e6;
@@ -136,16 +139,12 @@ fn measure(lab: &Lab, work: impl FnOnce()) -> Result<String> {
     };
     let counters = || lab.nodes().iter().map(of_node).collect::<Result<Vec<_>>>();
     let active = lab.wait_active(FAILOVER_LIMIT)?;
-    let writes = || {
-        let mut noted = Noted::default();
-        noted
-            .read(&lab.node(&active).dir().join("recorder.acks"))
-            .map(|()| noted.micros)
-    };
-    let (before, began, earlier) = (counters()?, now(), writes()?.len());
+    ledger.read(lab, "recorder")?;
+    let (before, began, earlier) = (counters()?, now(), ledger.latencies_us().len());
     work();
     let (after, seconds) = (counters()?, began.elapsed().as_secs_f64());
-    let micros = writes()?.split_off(earlier);
+    ledger.read(lab, "recorder")?;
+    let micros = ledger.latencies_us()[earlier..].to_vec();
     ensure!(!micros.is_empty(), "no write to a recording was acknowledged");
     let rate = micros.len() as f64 / seconds;
     let mut out =

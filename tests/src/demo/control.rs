@@ -5,17 +5,17 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-use super::fault::Fault;
 use super::site::{self, Site, count_audible, hang_up_all};
-use crate::demo::run::FAILOVER_LIMIT;
-use crate::demo::verify::Finding;
+use crate::faults::Fault;
 use crate::lab::{Lab, LabOptions};
+use crate::workload::FAILOVER_LIMIT;
+use crate::workload::verify::Finding;
 
 /// SIP's status code for a request in a dialog that the server does not know.
 const UNKNOWN_CALL: u16 = 481;
 
 /// The options for a lab in `dir` whose PBX does not use the mount.
-pub fn lab_options(dir: &Path) -> LabOptions {
+pub(super) fn lab_options(dir: &Path) -> LabOptions {
     site::lab_options().env(
         "HOLDFAST_KAMAILIO_STATE_DIR",
         &dir.join("{node}/local").to_string_lossy(),
@@ -24,12 +24,12 @@ pub fn lab_options(dir: &Path) -> LabOptions {
 
 /// Crashes the active node during `count` calls. The check passes if the next active node accepts new calls but has
 /// lost the earlier ones.
-pub fn run(lab: &Lab, count: usize, progress: &dyn Fn(&str)) -> Result<Finding> {
+pub(super) fn run(lab: &Lab, count: usize, progress: &dyn Fn(&str)) -> Result<Finding> {
     let site = Site::new(lab)?;
     let calls = site.start_calls(count)?;
     let active = site.wait_redundant()?;
     progress(&format!("{count} calls have audio. {}", Fault::Crash.describe(&active)));
-    lab.node(&active).kill()?;
+    Fault::Crash.inject(lab, lab.node(&active))?;
     let next = lab.wait_active_other_than(&active, FAILOVER_LIMIT)?;
     // The lost calls still send audio to their old ports. The new media server does not know them and may give one of
     // those ports to the new call, which is then silent. Another call gets other ports.

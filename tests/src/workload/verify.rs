@@ -1,16 +1,16 @@
 //! The final checks, which compare everything that was acknowledged with the data that the cluster holds.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::client::{Ack, Endpoint, psql};
-use super::unit::{Noted, verify as verify_file};
+use super::ledger::Ledger;
+use super::postgresql::programs;
 use crate::clock::wait_for;
 use crate::lab::{CheckVerdict, Lab};
-use crate::process::run_ok;
+use crate::process::{run, run_ok};
 
 /// The result of one check, with a sentence that describes it to the user.
 #[derive(Debug)]
@@ -20,7 +20,12 @@ pub struct Finding {
 }
 
 impl Finding {
-    pub(super) fn of(what: &str, outcome: Result<String>) -> Self {
+    pub fn into_result(self) -> Result<()> {
+        ensure!(self.holds, "{}", self.sentence);
+        Ok(())
+    }
+
+    pub fn of(what: &str, outcome: Result<String>) -> Self {
         match outcome {
             Ok(sentence) => Self { holds: true, sentence },
             Err(error) => Self {
@@ -29,6 +34,21 @@ impl Finding {
             },
         }
     }
+}
+
+/// Prints one line for each finding, and the overall result. `passed` says what it means that all of them hold. Returns
+/// true if they do.
+pub fn report(findings: &[Finding], passed: &str) -> bool {
+    for finding in findings {
+        println!("{:<7}{}", if finding.holds { "ok" } else { "FAILED" }, finding.sentence);
+    }
+    let has_passed = findings.iter().all(|finding| finding.holds);
+    if has_passed {
+        println!("\nPassed: {passed}.");
+    } else {
+        println!("\nFailed: see the checks above.");
+    }
+    has_passed
 }
 
 /// Checks that every acknowledged transaction is in the database.
@@ -62,46 +82,32 @@ pub fn transactions(endpoint: &Endpoint, acks: &[Ack]) -> Finding {
     Finding::of("transactions", look())
 }
 
-/// Checks every acknowledged byte of the recordings and the log file, as read on the active node.
-pub fn files(lab: &Lab, active: &str) -> [Finding; 2] {
-    let mount = lab.node(active).mnt();
-    [
-        Finding::of(
-            "recordings",
-            scratch(lab, &mount.join("pbx/recordings"), "recorder", "of recordings"),
-        ),
-        log(lab, active),
-    ]
+/// Checks PostgreSQL's tables and indexes with `pg_amcheck`.
+pub fn amcheck(lab: &Lab) -> Result<()> {
+    let mut command = lab.client_command(programs()?.join("pg_amcheck"))?;
+    command.args(["--host", &lab.vip().to_string(), "--username", "postgres"]);
+    command.args(["--install-missing", "--heapallindexed", "--all"]);
+    let output = run(&mut command, Duration::from_secs(120))?;
+    ensure!(output.status.success(), "pg_amcheck: {output:?}");
+    Ok(())
 }
 
-/// Checks every acknowledged byte that the demo's `logger` unit wrote, as read on the active node.
-pub fn log(lab: &Lab, active: &str) -> Finding {
-    let directory = lab.node(active).mnt().join("log");
-    Finding::of("log", scratch(lab, &directory, "logger", "of the log"))
-}
-
-/// Returns the acknowledged writes that this unit recorded on all nodes.
-pub fn noted(lab: &Lab, unit: &str) -> Result<Noted> {
-    let mut noted = Noted::default();
-    for node in lab.nodes() {
-        noted.read(&node.dir().join(format!("{unit}.acks")))?;
-    }
-    Ok(noted)
-}
-
-fn scratch(lab: &Lab, scratch: &Path, unit: &str, what: &str) -> Result<String> {
-    let ends = noted(lab, unit)?.ends;
-    if ends.is_empty() {
-        bail!("nothing was ever acknowledged");
-    }
-    for (name, end) in &ends {
-        verify_file(&scratch.join(name), name, *end)?;
-    }
-    let bytes: u64 = ends.values().sum();
-    Ok(format!(
-        "all {bytes} acknowledged bytes {what} in {} file(s) are there and intact",
-        ends.len()
-    ))
+/// Checks every acknowledged byte that `unit` wrote, as read on the active node. `what` names those files for the user.
+pub fn files(lab: &Lab, active: &str, unit: &str, what: &str) -> Finding {
+    let look = || -> Result<String> {
+        let mut ledger = Ledger::default();
+        ledger.read(lab, unit)?;
+        let bytes = ledger.totals().recorded_bytes;
+        ensure!(bytes > 0, "nothing was ever acknowledged");
+        let seen = ledger.look(&lab.node(active).mnt())?;
+        let broken = ledger.judge(&seen);
+        ensure!(broken.is_empty(), "{}", broken.join("\n  "));
+        let files = seen.files.len();
+        Ok(format!(
+            "all {bytes} acknowledged bytes of {what} in {files} file(s) are there and intact"
+        ))
+    };
+    Finding::of(what, look())
 }
 
 /// Checks that the three replicas are equal.

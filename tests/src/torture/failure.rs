@@ -3,7 +3,7 @@
 use rustix::io::Errno;
 
 #[derive(Debug)]
-pub(super) enum Fault {
+pub(super) enum Failure {
     /// The node stopped being active, or the request timed out. `docs/internals/semantics.md` describes what each errno
     /// means for the outcome.
     Lost(Errno),
@@ -21,17 +21,17 @@ const LOST: &[Errno] = &[
 ];
 
 /// Classifies an unexpected errno from `call`. It is `Lost` if a failover can cause it, and `Wrong` otherwise.
-pub(super) fn fault(call: &str, errno: Errno) -> Fault {
+pub(super) fn failure(call: &str, errno: Errno) -> Failure {
     if LOST.contains(&errno) {
-        Fault::Lost(errno)
+        Failure::Lost(errno)
     } else {
-        Fault::Wrong(format!("{call} returns {errno}"))
+        Failure::Wrong(format!("{call} returns {errno}"))
     }
 }
 
 macro_rules! wrong {
     ($($text:tt)*) => {
-        return Err(self::Fault::Wrong(format!($($text)*)))
+        return Err(self::Failure::Wrong(format!($($text)*)))
     };
 }
 pub(super) use wrong;

@@ -7,15 +7,21 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
 
-use super::load::RECORDINGS;
-use super::look::Seen;
+use super::pattern::Pattern;
+use crate::lab::Lab;
+
+/// The directory for recordings, relative to the mount. `holdfast init` gives this path the class `recordings`.
+pub const RECORDINGS: &str = "pbx/recordings";
 
 /// One acknowledgement. The string is a path relative to the mount, and the number beside it is the file's length.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Note {
-    /// A write has returned, so two nodes have the data at least in memory.
-    Received(String, u64),
+    /// The file was created, so two nodes have its name at least in memory.
+    Created(String),
+    /// A write has returned, so two nodes have the data at least in memory. The last number is its latency in µs.
+    Received(String, u64, u32),
     /// A sync has returned, so the data is on two disks.
     Durable(String, u64),
     /// Closing a recording has returned, so the data is on two disks and the file will not grow.
@@ -28,7 +34,8 @@ pub enum Note {
 impl Note {
     pub fn line(&self) -> String {
         match self {
-            Self::Received(name, end) => format!("received {name} {end}"),
+            Self::Created(name) => format!("created {name} 0"),
+            Self::Received(name, end, micros) => format!("received {name} {end} {micros}"),
             Self::Durable(name, end) => format!("durable {name} {end}"),
             Self::Sealed(name, end) => format!("sealed {name} {end}"),
             Self::Setting(number) => format!("setting - {number}"),
@@ -39,11 +46,47 @@ impl Note {
         let mut words = line.split(' ');
         let (kind, name, number) = (words.next()?, words.next()?.to_owned(), words.next()?.parse().ok()?);
         match kind {
-            "received" => Some(Self::Received(name, number)),
+            "created" => Some(Self::Created(name)),
+            "received" => Some(Self::Received(name, number, words.next()?.parse().ok()?)),
             "durable" => Some(Self::Durable(name, number)),
             "sealed" => Some(Self::Sealed(name, number)),
             "setting" => Some(Self::Setting(number)),
             _ => None,
+        }
+    }
+}
+
+/// The files that were found, by their paths relative to the mount.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Seen {
+    pub files: BTreeMap<String, Found>,
+    /// The version number in the settings file, which the workload keeps replacing. It is `None` if that file is
+    /// missing or not intact.
+    pub setting: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Found {
+    pub length: u64,
+    /// The offset of the first byte that differs from the expected contents.
+    pub wrong: Option<u64>,
+}
+
+impl Found {
+    /// Compares a whole file with the pattern of its name.
+    pub fn read(path: &Path) -> Result<Self> {
+        let file = File::open(path).with_context(|| format!("opening {}", path.display()))?;
+        let pattern = Pattern::of(&path.file_name().context("a file has a name")?.to_string_lossy());
+        let (mut buffer, mut at, mut wrong) = (vec![0; 1 << 20], 0, None);
+        loop {
+            let length = file
+                .read_at(&mut buffer, at)
+                .with_context(|| format!("reading {} at {at}", path.display()))?;
+            if length == 0 {
+                return Ok(Self { length: at, wrong });
+            }
+            wrong = wrong.or_else(|| pattern.first_difference(at, &buffer[..length]));
+            at += length as u64;
         }
     }
 }
@@ -69,6 +112,7 @@ pub struct Ledger {
     gone: BTreeSet<String>,
     setting: u64,
     totals: Totals,
+    latencies_us: Vec<u32>,
     /// The offset up to which each file of notes has been read.
     read: BTreeMap<PathBuf, u64>,
 }
@@ -78,8 +122,19 @@ impl Ledger {
         self.totals
     }
 
-    /// Reads the notes that were added since the last call. An incomplete line is left for the next call.
-    pub fn read(&mut self, notes: &Path) -> Result<()> {
+    /// Returns the latency of each write that was not synced, in the order in which the notes were read.
+    pub fn latencies_us(&self) -> &[u32] {
+        &self.latencies_us
+    }
+
+    /// Reads the notes that a unit has added on any node since the last call.
+    pub fn read(&mut self, lab: &Lab, unit: &str) -> Result<()> {
+        let mut nodes = lab.nodes().iter();
+        nodes.try_for_each(|node| self.read_file(&node.dir().join(format!("{unit}.notes"))))
+    }
+
+    /// An incomplete line is left for the next call.
+    fn read_file(&mut self, notes: &Path) -> Result<()> {
         let Ok(file) = File::open(notes) else {
             // The unit has never run on this node.
             return Ok(());
@@ -101,7 +156,11 @@ impl Ledger {
 
     fn take(&mut self, note: Note) {
         match note {
-            Note::Received(name, end) => {
+            Note::Created(name) => {
+                self.received.insert(name, 0);
+            }
+            Note::Received(name, end, micros) => {
+                self.latencies_us.push(micros);
                 let before = self.received.insert(name, end).unwrap_or(0);
                 self.totals.recorded_bytes += end.saturating_sub(before);
             }
@@ -131,6 +190,15 @@ impl Ledger {
     /// one node has lost power.
     pub fn excuse_received(&mut self) {
         self.received = std::mem::take(&mut self.ordered);
+    }
+
+    /// Reads the files that were acknowledged from the mount at `root`, and no others.
+    pub fn look(&self, root: &Path) -> Result<Seen> {
+        let mut seen = Seen::default();
+        for name in BTreeSet::from_iter(self.received.keys().chain(self.durable.keys())) {
+            seen.files.insert(name.clone(), Found::read(&root.join(name))?);
+        }
+        Ok(seen)
     }
 
     /// Returns one message for each way in which `seen` contradicts the acknowledgements.
@@ -197,8 +265,7 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
-    use super::{Ledger, Note};
-    use crate::power::look::{Found, Seen};
+    use super::{Found, Ledger, Note, Seen};
 
     fn seen(files: &[(&str, u64)]) -> Seen {
         let found = |length| Found { length, wrong: None };
@@ -215,7 +282,8 @@ mod tests {
     fn what_is_less_than_acknowledged_is_found() {
         let mut ledger = Ledger::default();
         let notes = [
-            Note::Received("a".into(), 30),
+            Note::Created("a".into()),
+            Note::Received("a".into(), 30, 800),
             Note::Durable("b".into(), 20),
             Note::Sealed("c".into(), 10),
             Note::Setting(5),
@@ -239,7 +307,7 @@ mod tests {
             assert_eq!(ledger.judge(&bad).len(), 1, "{bad:?}");
         }
         ledger.order();
-        ledger.take(Note::Received("a".into(), 35));
+        ledger.take(Note::Received("a".into(), 35, 900));
         assert_eq!(ledger.judge(&seen(&[("a", 30), ("b", 25), ("c", 10)])).len(), 1);
         ledger.excuse_received();
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Checks that a slow cluster does not fail over. The demo's load runs with every core saturated, while daemons and
+//! Checks that a slow cluster does not fail over. The workload runs with every core saturated, while daemons and
 //! agents are stopped for 300 ms at a time. No election may follow.
 
 use std::path::Path;
@@ -9,45 +9,36 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 
-use super::client::Client;
-use super::report::verdict;
-use super::run::{CALLS, FAILOVER_LIMIT, in_lab, own_program, prepare_database, reckoning, say};
-use super::sampler::Watcher;
-use super::service;
-use super::verify::Finding;
+use super::{CALLS, PASSED, lab_options, verify_all};
 use crate::clock::{Deadline, now, pause};
+use crate::lab::program::{own_program, say, with_lab};
 use crate::lab::{Lab, cluster_status};
 use crate::process::ProcessId;
+use crate::workload::client::Client;
+use crate::workload::sampler::Watcher;
+use crate::workload::verify::{self, Finding};
+use crate::workload::{FAILOVER_LIMIT, prepare_database};
 
 const STALL: Duration = Duration::from_millis(300);
-const LOG_MIB: u64 = 1024;
 
 /// Returns true if the same node stayed active in the same term, and all acknowledged data is there.
-pub fn run(dir: &Path, length: Duration, interrupted: &AtomicBool) -> Result<bool> {
+pub fn run(dir: &Path, length: Duration) -> Result<bool> {
     let (began, program) = (now(), own_program()?);
-    in_lab(
-        dir,
-        LOG_MIB,
-        service::units(&program, CALLS)?,
-        interrupted,
-        |lab, endpoint| {
-            prepare_database(lab, &endpoint)?;
-            lab.wait_all_up_to_date(FAILOVER_LIMIT)?;
-            let before = leadership(lab)?;
-            let (watcher, client) = (Watcher::start(&program, lab.dir())?, Client::start(endpoint.clone()));
-            say(
-                began,
-                &format!("saturating all cores and stalling processes for {length:?}"),
-            );
-            let stalls = while_saturated(|| stall(lab, Deadline::after(length)))?;
-            let (acks, seen) = (client.stop(), watcher.finish()?);
-            let mut findings = vec![Finding::of("failovers", verify_unchanged(lab, &before, stalls))];
-            findings.extend(reckoning(lab, &endpoint, &acks, &seen)?);
-            let (sentences, good) = verdict(&findings, "the stalls");
-            println!("\n{sentences}");
-            Ok(good)
-        },
-    )
+    with_lab(dir, lab_options(CALLS)?, |lab| {
+        let endpoint = prepare_database(lab)?;
+        lab.wait_all_up_to_date(FAILOVER_LIMIT)?;
+        let before = leadership(lab)?;
+        let (watcher, client) = (Watcher::start(&program, lab.dir())?, Client::start(endpoint));
+        say(
+            began,
+            &format!("saturating all cores and stalling processes for {length:?}"),
+        );
+        let stalls = while_saturated(|| stall(lab, Deadline::after(length)))?;
+        let (acks, seen) = (client.stop(), watcher.finish()?);
+        let mut findings = vec![Finding::of("failovers", verify_unchanged(lab, &before, stalls))];
+        findings.extend(verify_all(lab, &acks, &seen)?);
+        Ok(verify::report(&findings, PASSED))
+    })
 }
 
 fn leadership(lab: &Lab) -> Result<(String, u64)> {

@@ -6,18 +6,18 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use toml::{Table, Value};
 
-use super::fault::{Fault, Recovery};
 use super::recordings::Recordings;
+use super::recovery::{self, Recovery, restarts_pbx};
 use super::site::{self, Site, count_audible, hang_up_all, refresh_all};
 use super::write_monitor::{WriteMonitor, Writes};
-use crate::clock::{pause, wait_for};
-use crate::demo::client::{Ack, Client, Endpoint};
-use crate::demo::run::{FAILOVER_LIMIT, prepare_database};
-use crate::demo::sampler::Watcher;
-use crate::demo::service;
-use crate::demo::verify::{self, Finding};
+use crate::clock::pause;
+use crate::faults::Fault;
 use crate::lab::{Lab, LabOptions};
 use crate::phones::Call;
+use crate::workload::client::{Ack, Client};
+use crate::workload::sampler::Watcher;
+use crate::workload::verify::{self, Finding};
+use crate::workload::{FAILOVER_LIMIT, prepare_database, service};
 
 pub struct Scenario<'a> {
     pub calls: usize,
@@ -33,8 +33,7 @@ pub struct Outcome {
     pub recoveries: Vec<Recovery>,
     /// The transactions that PostgreSQL acknowledged to the database client.
     pub commits: Vec<Ack>,
-    /// How many rtpengine processes carried the calls. Each fault in `Fault::ALL` restarts rtpengine, so it should add
-    /// exactly one.
+    /// How many rtpengine processes carried the calls. Each fault that restarts the PBX should add exactly one.
     pub media_servers: usize,
     pub findings: Vec<Finding>,
 }
@@ -43,19 +42,17 @@ impl Scenario<'_> {
     /// Returns options for a lab with the Kamailio profile and two non-critical units that the data checks need: a log
     /// writer and the database client's relay.
     pub fn lab_options(&self) -> Result<LabOptions> {
-        let program = self.program.to_string_lossy();
-        let unit = |name: &str, arguments: &[&str], after: &[&str]| {
-            let start = [&[&*program, "unit", name], arguments].concat();
+        let unit = |name: &str, start: &str, after: &[&str]| {
             Table::from_iter([
                 ("name".to_owned(), Value::from(name)),
-                ("start".to_owned(), Value::from(start)),
+                ("start".to_owned(), service::command(self.program, start)),
                 ("after".to_owned(), Value::from(after.to_vec())),
                 ("critical".to_owned(), Value::from(false)),
             ])
         };
         let units = service::tables([
-            unit("logger", &["{mnt}/log", "{dir}/logger.acks", "{dir}/logger.pid"], &[]),
-            unit("relay", &["{vip}"], &["postgresql"]),
+            unit("logger", &service::write_command("logger"), &[]),
+            unit("relay", "relay {vip}", &["postgresql"]),
         ])?;
         Ok(LabOptions {
             units,
@@ -66,11 +63,7 @@ impl Scenario<'_> {
     /// Runs the scenario on a lab that was made with `lab_options`.
     pub fn run(&self, lab: &Lab, progress: &dyn Fn(&str)) -> Result<Outcome> {
         let site = Site::new(lab)?;
-        let endpoint = Endpoint {
-            netns: lab.client_netns(),
-            vip: lab.vip(),
-        };
-        prepare_database(lab, &endpoint)?;
+        let endpoint = prepare_database(lab)?;
         progress(&format!(
             "The PBX is healthy. Registering phones and setting up {} calls.",
             self.calls
@@ -89,15 +82,13 @@ impl Scenario<'_> {
             pause(self.steady);
             let active = site.wait_redundant()?;
             progress(&fault.describe(&active));
-            let recovery = fault.measure(&site, &active, &calls, &spare).context(fault.name())?;
+            let recovery = recovery::measure(*fault, &site, &active, &calls, &spare).context(fault.name())?;
             progress(&format!(
                 "{} of {} calls have audio again on {}.",
                 recovery.recovered, self.calls, recovery.to
             ));
-            wait_for("a commit after the fault", FAILOVER_LIMIT, || {
-                Ok(client.last().filter(|commit| commit.at > recovery.ended))
-            })?;
-            fault.repair(lab, &active)?;
+            client.wait_commit_after(recovery.ended, FAILOVER_LIMIT)?;
+            fault.undo(lab, lab.node(&active))?;
             recoveries.push(recovery);
         }
 
@@ -112,7 +103,7 @@ impl Scenario<'_> {
         findings.extend(self.verify_recordings(&lab.node(&active).mnt(), &calls, &writes));
         findings.extend([
             verify::transactions(&endpoint, &commits),
-            verify::log(lab, &active),
+            verify::files(lab, &active, "logger", "the log"),
             verify::replicas(lab),
         ]);
         findings.extend(verify::one_writer(&samples));
@@ -125,7 +116,7 @@ impl Scenario<'_> {
     }
 
     fn verify_recordings(&self, mount: &Path, calls: &[Call], writes: &Writes) -> Vec<Finding> {
-        let restarts = self.faults.iter().filter(|fault| Fault::ALL.contains(fault)).count();
+        let restarts = self.faults.iter().filter(|fault| restarts_pbx(**fault)).count();
         match Recordings::read(&mount.join("recordings")) {
             Ok(recordings) => vec![
                 Finding::of("recordings", recordings.verify_calls(calls, restarts + 1)),

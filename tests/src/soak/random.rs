@@ -1,4 +1,4 @@
-//! Runs the demo's load under random faults for a given time, and then verifies all acknowledged data. A seed
+//! Runs the workload under random faults for a given time, and then verifies all acknowledged data. A seed
 //! determines the faults: crashes and pauses of nodes or single daemons, disk replacements, link cuts and switchovers.
 //!
 //! Only one node at a time loses its unsynced data, and only when all three are up to date. Another node then still has
@@ -8,26 +8,23 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
-use super::client::{Client, Endpoint};
-use super::report::verdict;
-use super::run::{CALLS, in_lab, own_program, prepare_database, reckoning, say};
-use super::sampler::Watcher;
-use super::service;
-use crate::clock::{now, pause, wait_for};
+use super::{CALLS, PASSED, lab_options, verify_all};
+use crate::clock::{now, pause};
 use crate::faults::Faults;
-use crate::lab::{CheckVerdict, Lab, cluster_status};
+use crate::lab::program::{own_program, say, with_lab};
+use crate::lab::{Lab, cluster_status};
+use crate::workload::client::Client;
+use crate::workload::sampler::Watcher;
+use crate::workload::{prepare_database, verify};
 
 /// The service must be back within this time after a round's faults were undone.
 const BACK_LIMIT: Duration = Duration::from_secs(60);
 const UP_TO_DATE_LIMIT: Duration = Duration::from_secs(300);
 const CHECK_EVERY: u32 = 10;
-/// The log holds minutes of this load, so that no node falls so far behind that it needs a resync.
-const LOG_MIB: u64 = 1024;
 
 struct Soak<'a> {
     lab: &'a Lab,
@@ -37,16 +34,14 @@ struct Soak<'a> {
     outages: Vec<Duration>,
 }
 
-/// Runs the soak test on a lab in `dir`. Returns true if all checks pass. Once `interrupted` is set, the signal handler
-/// takes the lab down.
-pub fn run(dir: &Path, length: Duration, seed: u64, interrupted: &AtomicBool) -> Result<bool> {
+/// Runs the soak test on a lab in `dir`. Returns true if all checks pass.
+pub fn run(dir: &Path, length: Duration, seed: u64) -> Result<bool> {
     let began = now();
     say(
         began,
         &format!("random faults for {} s, with seed {seed}", length.as_secs()),
     );
-    let units = service::units(&own_program()?, CALLS)?;
-    in_lab(dir, LOG_MIB, units, interrupted, |lab, endpoint| {
+    with_lab(dir, lab_options(CALLS)?, |lab| {
         let soak = Soak {
             lab,
             began,
@@ -54,15 +49,15 @@ pub fn run(dir: &Path, length: Duration, seed: u64, interrupted: &AtomicBool) ->
             counts: BTreeMap::new(),
             outages: Vec::new(),
         };
-        soak.course(&endpoint, length)
+        soak.course(length)
     })
 }
 
 impl Soak<'_> {
-    fn course(mut self, endpoint: &Endpoint, length: Duration) -> Result<bool> {
-        prepare_database(self.lab, endpoint)?;
+    fn course(mut self, length: Duration) -> Result<bool> {
+        let endpoint = prepare_database(self.lab)?;
         let watcher = Watcher::start(&own_program()?, self.lab.dir())?;
-        let client = Client::start(endpoint.clone());
+        let client = Client::start(endpoint);
         let mut round = 0;
         while self.began.elapsed() < length {
             round += 1;
@@ -77,10 +72,9 @@ impl Soak<'_> {
         // The last fault may have replaced a disk, so a resync may still be running.
         self.lab.wait_all_up_to_date(UP_TO_DATE_LIMIT)?;
         say(self.began, "verifying the data");
-        let findings = reckoning(self.lab, endpoint, &acks, &seen)?;
-        let (sentences, good) = verdict(&findings, "the faults above");
-        println!("\n{}\n{sentences}", self.summary(round));
-        Ok(good)
+        let findings = verify_all(self.lab, &acks, &seen)?;
+        println!("\n{}", self.summary(round));
+        Ok(verify::report(&findings, PASSED))
     }
 
     fn round(&mut self, round: u32, client: &Client) -> Result<()> {
@@ -88,23 +82,18 @@ impl Soak<'_> {
         let active = self.lab.wait_active(BACK_LIMIT)?;
         self.faults.pause(200, 4000);
         let began = now();
-        let acts = self.faults.round(&active)?;
+        let (faults, story) = self.faults.round(&active)?;
         let held = began.elapsed();
-        let mended = now();
-        wait_for("a commit acknowledged after the round's faults", BACK_LIMIT, || {
-            Ok(client.last().filter(|ack| ack.at > mended))
-        })?;
+        client.wait_commit_after(now(), BACK_LIMIT)?;
         let outage = outage(client, began);
         self.outages.push(outage);
-        let told: Vec<_> = acts.iter().map(|act| act.told(&active)).collect();
-        for act in &acts {
-            *self.counts.entry(act.kind()).or_default() += 1;
+        for fault in faults {
+            *self.counts.entry(fault.name()).or_default() += 1;
         }
         say(
             self.began,
             &format!(
-                "round {round}: {}, for {:.1} s; longest time without a commit {:.1} s",
-                told.join(", then "),
+                "round {round}: {story} That lasted {:.1} s, and the longest time without a commit was {:.1} s.",
                 held.as_secs_f64(),
                 outage.as_secs_f64()
             ),
@@ -114,12 +103,7 @@ impl Soak<'_> {
 
     fn check(&self) -> Result<()> {
         self.lab.wait_all_up_to_date(UP_TO_DATE_LIMIT)?;
-        let outcome = self.lab.check()?;
-        ensure!(
-            outcome.verdict == CheckVerdict::Same,
-            "`holdfast check` under load: {}",
-            outcome.said
-        );
+        verify::replicas(self.lab).into_result()?;
         let view = self.lab.status()?;
         let resident: Vec<String> = self
             .lab

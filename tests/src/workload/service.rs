@@ -1,4 +1,4 @@
-//! The demo's unit definitions for vip-agent, and the commands that the agent runs for those units.
+//! The workload's unit definitions for vip-agent, and the commands that the agent runs for those units.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use toml::{Table, Value};
 
 use super::postgresql;
-use super::unit::{logger, recorder};
+use super::writers::Load;
 use crate::process::ProcessId;
 
 /// The commands that vip-agent runs. A start command stays in the foreground. If it is given a pid file, it records its
@@ -19,18 +19,16 @@ use crate::process::ProcessId;
 pub enum Service {
     /// Runs PostgreSQL with its data in DATA.
     Postgresql { data: PathBuf, pid_file: PathBuf },
-    /// Records CALLS simultaneous synthetic calls into FOLDER.
-    Recorder {
-        calls: u32,
-        directory: PathBuf,
-        acks: PathBuf,
+    /// Writes files to the mount at ROOT, and notes the acknowledgements in NOTES.
+    Write {
+        #[arg(long)]
+        root: PathBuf,
+        #[arg(long)]
+        notes: PathBuf,
+        #[arg(long)]
         pid_file: PathBuf,
-    },
-    /// Writes a log file in FOLDER.
-    Logger {
-        directory: PathBuf,
-        acks: PathBuf,
-        pid_file: PathBuf,
+        #[command(subcommand)]
+        load: Load,
     },
     /// Relays TCP connections on ADDRESS to the PostgreSQL of the Kamailio profile.
     Relay { address: Ipv4Addr },
@@ -53,22 +51,14 @@ impl Service {
                 note(&pid_file)?;
                 postgresql::serve(&data)?;
             }
-            Self::Recorder {
-                calls,
-                directory,
-                acks,
+            Self::Write {
+                root,
+                notes,
                 pid_file,
+                load,
             } => {
                 note(&pid_file)?;
-                recorder(&directory, &acks, calls)?;
-            }
-            Self::Logger {
-                directory,
-                acks,
-                pid_file,
-            } => {
-                note(&pid_file)?;
-                logger(&directory, &acks)?;
+                load.run(&root, &notes)?;
             }
             Self::Relay { address } => super::relay::serve(address)?,
             Self::Stop { pid_file, fast } => {
@@ -83,7 +73,7 @@ impl Service {
 }
 
 /// Records the calling process in its pid file.
-pub fn note(pid_file: &Path) -> Result<()> {
+fn note(pid_file: &Path) -> Result<()> {
     let own = ProcessId::own().context("reading /proc/self/stat")?;
     fs::write(pid_file, serde_json::to_vec(&own)?).with_context(|| format!("writing {}", pid_file.display()))
 }
@@ -104,23 +94,30 @@ fn noted(pid_file: &Path) -> Result<Option<ProcessId>> {
     }
 }
 
-/// Returns the `[[unit]]` tables for the lab. `demo` is the path of this program. The units record their acknowledged
-/// writes in the node's directory, outside the mount.
-pub fn units(demo: &Path, calls: u32) -> Result<String> {
-    let calls = calls.to_string();
-    let recorder = [
-        "unit",
-        "recorder",
-        &calls,
-        "{mnt}/pbx/recordings",
-        "{dir}/recorder.acks",
-    ];
-    let logger = ["unit", "logger", "{mnt}/log", "{dir}/logger.acks"];
+/// Returns the `[[unit]]` tables for PostgreSQL, a recorder of `calls` calls and a log writer.
+pub fn units(program: &Path, calls: u32) -> Result<String> {
     tables([
-        database(demo)?,
-        unit(demo, "recorder", &recorder),
-        unit(demo, "logger", &logger),
+        database(program)?,
+        writer(program, "recorder", &calls.to_string()),
+        writer(program, "logger", ""),
     ])
+}
+
+/// Returns the unit that runs the `Load` with this name and these arguments.
+pub fn writer(program: &Path, name: &str, arguments: &str) -> Table {
+    unit(program, name, &format!("{} {arguments}", write_command(name)))
+}
+
+/// Returns the subcommand of `Service` that starts the `Load` with this name. The notes go to the node's directory,
+/// outside the mount.
+pub fn write_command(name: &str) -> String {
+    format!("write --root {{mnt}} --notes {{dir}}/{name}.notes --pid-file {{dir}}/{name}.pid {name}")
+}
+
+/// Returns the words that run a subcommand of `Service`. `program` must offer those below its subcommand `unit`.
+pub fn command(program: &Path, subcommand: &str) -> Value {
+    let program = program.to_string_lossy();
+    words([&*program, "unit"].into_iter().chain(subcommand.split_whitespace()))
 }
 
 /// Formats the units as TOML `[[unit]]` tables.
@@ -129,13 +126,17 @@ pub fn tables(units: impl IntoIterator<Item = Table>) -> Result<String> {
     Ok(toml::to_string(&Table::from_iter([("unit".to_owned(), all)]))?)
 }
 
-/// Returns the PostgreSQL unit. `program` must offer `Service` as its subcommand `unit`.
+/// Returns the PostgreSQL unit.
 pub fn database(program: &Path) -> Result<Table> {
     let pg_isready = postgresql::programs()?
         .join("pg_isready")
         .to_string_lossy()
         .into_owned();
-    let mut database = unit(program, "postgresql", &["unit", "postgresql", "{mnt}/postgresql/data"]);
+    let mut database = unit(
+        program,
+        "postgresql",
+        "postgresql {mnt}/postgresql/data {dir}/postgresql.pid",
+    );
     let probe = [
         pg_isready.as_str(),
         "-q",
@@ -157,19 +158,14 @@ pub fn database(program: &Path) -> Result<Table> {
     Ok(database)
 }
 
-/// Returns a unit whose start command is `program` with the arguments `start` and the path of the pid file. `program`
-/// must offer `Service` as its subcommand `unit`.
-pub fn unit(program: &Path, name: &str, start: &[&str]) -> Table {
-    let (program, pid_file) = (program.to_string_lossy(), format!("{{dir}}/{name}.pid"));
-    let start = [&*program]
-        .into_iter()
-        .chain(start.iter().copied())
-        .chain([pid_file.as_str()]);
+/// Returns a unit that is started by a subcommand of `Service`, which must write the pid file `{dir}/NAME.pid`.
+fn unit(program: &Path, name: &str, start: &str) -> Table {
+    let with_pid_file = |verb: &str| command(program, &format!("{verb} {{dir}}/{name}.pid"));
     Table::from_iter([
         ("name".to_owned(), Value::from(name)),
-        ("start".to_owned(), words(start)),
-        ("stop".to_owned(), words([&program, "unit", "stop", &pid_file])),
-        ("status".to_owned(), words([&program, "unit", "status", &pid_file])),
+        ("start".to_owned(), command(program, start)),
+        ("stop".to_owned(), with_pid_file("stop")),
+        ("status".to_owned(), with_pid_file("status")),
     ])
 }
 
