@@ -49,6 +49,25 @@ fn the_replicator_has_no_import_cycles() {
     assert_eq!(upward_imports("replicator", &layers), [""; 0]);
 }
 
+#[test]
+fn a_crate_depends_only_on_those_below_it() {
+    let order = "common/system proto common/config common/health storage replicator fuse-mount holdfast/cluster \
+                 holdfast/monitoring holdfast/recordings holdfast/setup holdfast/backup holdfast/daemon holdfast/cli";
+    let order = Vec::from_iter(order.split_whitespace());
+    let read = |path: String| -> toml::Table { std::fs::read_to_string(path).unwrap().parse().unwrap() };
+    let workspace = read("../Cargo.toml".to_owned());
+    for (position, directory) in order.iter().enumerate() {
+        let manifest = read(format!("../{directory}/Cargo.toml"));
+        for name in manifest["dependencies"].as_table().unwrap().keys() {
+            let path = workspace["workspace"]["dependencies"][name].get("path");
+            if let Some(path) = path.and_then(toml::Value::as_str) {
+                let is_below = order[..position].iter().any(|below| path.starts_with(below));
+                assert!(is_below, "{directory} depends on {path}");
+            }
+        }
+    }
+}
+
 /// Returns the first segment of each path that follows `prefix`, including those in a group such as `{a, b::c}`.
 fn first_segments(code: &str, prefix: &str) -> Vec<String> {
     let word = |text: &str| {
