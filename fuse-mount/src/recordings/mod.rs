@@ -356,12 +356,10 @@ impl Recordings {
         (parent == place.parent).then_some(steps).ok_or(Refusal::Invalid.into())
     }
 
-    /// Carries out the steps and deletes a kept version.
-    pub fn commit_release(&self, version: &Version, mut steps: Vec<Step>, wait: Wait) -> Result<(), Failure> {
-        let ino = version.ino;
-        steps.push(Step::Release(version.clone()));
-        let outcome = self.commit(steps, wait);
-        self.reap_when_closed(ino);
+    /// Deletes a kept version.
+    pub fn commit_release(&self, version: &Version, wait: Wait) -> Result<(), Failure> {
+        let outcome = self.commit(vec![Step::Release(version.clone())], wait);
+        self.reap_when_closed(version.ino);
         outcome.map(drop)
     }
 

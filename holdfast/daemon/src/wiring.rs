@@ -313,7 +313,7 @@ impl Tasks {
             follow_drills(parts.local.clone(), parts.register.clone(), parts.monitor.clone())
         });
         tasks.spawn_restarting(parts, |parts| async move {
-            role_events::follow_with(&parts.monitor, || parts.local.running(), &parts.local.handle).await;
+            role_events::follow(&parts.monitor, || parts.local.running(), &parts.local.handle).await;
         });
         tasks.spawn_restarting(parts, |parts| async move {
             parts

@@ -33,13 +33,8 @@ struct Recorded {
 }
 
 /// Records the events that follow from each new view, until the replicator stops.
-pub async fn follow(monitor: &Monitor, config: &Config, handle: &Handle) {
-    let config = Arc::new(config.clone());
-    follow_with(monitor, || config.clone(), handle).await;
-}
-
-/// Does what [`follow`] does, with a configuration that may change.
-pub async fn follow_with(monitor: &Monitor, config: impl Fn() -> Arc<Config>, handle: &Handle) {
+/// `config` returns the configuration, which may change meanwhile.
+pub async fn follow(monitor: &Monitor, config: impl Fn() -> Arc<Config>, handle: &Handle) {
     let mut views = handle.view();
     let mut before = views.take();
     let mut recorded = None;

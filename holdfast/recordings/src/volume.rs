@@ -70,11 +70,8 @@ pub trait Volume {
         self.scan(prefix)
             .skip_while(move |found| found.as_ref().is_ok_and(|(key, _)| *key <= after))
     }
-    /// Begins to collect the records of archived copies that are written from now on. The default collects nothing,
-    /// which suits a volume that has only one user at a time.
-    fn watch_copies(&self) -> Watch {
-        Watch::default()
-    }
+    /// Begins to collect the records of archived copies that are written from now on.
+    fn watch_copies(&self) -> Watch;
     /// Makes all changes or none. If `unchanged` is given, it fails when that file has changed since it was looked up.
     /// The changes are durable only after `sync`.
     fn commit(&self, unchanged: Option<&File>, changes: Vec<Change>) -> Result<()>;

@@ -34,7 +34,7 @@ impl Needs {
                 format!("unit {}", unit.name),
                 unit.name.as_str(),
                 unit.critical,
-                preflight::unit_among(unit, &self.units, &self.mount),
+                preflight::unit(unit, &self.units, &self.mount),
             )
         });
         let vip = self

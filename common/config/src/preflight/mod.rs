@@ -89,7 +89,7 @@ impl Checked {
 }
 
 /// Checks `unit`, whose files may be in the `binds` of any unit in `all`.
-pub fn unit_among(unit: &Unit, all: &[Unit], mount: &Path) -> Checked {
+pub fn unit(unit: &Unit, all: &[Unit], mount: &Path) -> Checked {
     let mut checked = Checked {
         binds: all.iter().flat_map(|unit| unit.binds.clone()).collect(),
         ..Checked::default()

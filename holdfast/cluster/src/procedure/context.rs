@@ -23,14 +23,12 @@ pub trait Console: Observer {
     fn show_drill(&self, result: &DrillResult);
     /// Warns that calls in progress are about to be interrupted, so that an operator at a terminal can still cancel.
     /// Returns true if it has waited for the operator.
-    fn warn_of_interruption(&self, _socket: &std::path::Path) -> bool {
-        false
-    }
+    fn warn_of_interruption(&self, socket: &std::path::Path) -> bool;
     /// Detaches this process from the terminal. It is called once the procedure is confirmed, after which nothing that
     /// happens to the terminal may affect the process.
-    fn detach(&self) {}
+    fn detach(&self);
     /// Ends the process with this error, because a step hangs. The watchdog calls it from its own thread.
-    fn exit(&self, _why: &str) {}
+    fn exit(&self, why: &str);
 }
 
 pub struct Context<'a> {

@@ -585,7 +585,7 @@ impl Upkeep {
             {
                 continue;
             }
-            session.files.commit_release(&version, Vec::new(), Wait::Sequenced)?;
+            session.files.commit_release(&version, Wait::Sequenced)?;
         }
         Ok(())
     }

@@ -303,8 +303,6 @@ impl Volume for Session {
             return Ok(());
         };
         let version = stored::Version::decode(&version.key, &value).map_err(failed)?;
-        self.files
-            .commit_release(&version, Vec::new(), Wait::Committed)
-            .map_err(failed)
+        self.files.commit_release(&version, Wait::Committed).map_err(failed)
     }
 }

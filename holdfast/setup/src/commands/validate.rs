@@ -11,12 +11,6 @@ use holdfast_system::escape;
 
 use holdfast_cluster::terminal::output;
 
-/// Validates a file and returns its first error, if it has one.
-pub fn run(file: &Path) -> Result<()> {
-    holdfast_config::load(file)?;
-    report(file, false).map(drop)
-}
-
 /// Prints the findings to standard error and the verdict last. Returns whether the file is accepted.
 pub fn report(file: &Path, is_strict: bool) -> Result<bool> {
     holdfast_cluster::terminal::signals::end_programs_with_command();

@@ -67,27 +67,14 @@ pub struct Imported {
 impl Import<'_> {
     /// Makes one pass.
     pub fn run(&self, observer: &dyn Observer) -> anyhow::Result<Imported> {
-        self.run_then(observer, || Ok(()))
-    }
-
-    /// Like `run`, but a complete final pass calls `retire_source` before it removes the import's marker. The pass can
-    /// therefore be repeated until that has succeeded.
-    pub fn run_then(
-        &self,
-        observer: &dyn Observer,
-        retire_source: impl FnOnce() -> anyhow::Result<()>,
-    ) -> anyhow::Result<Imported> {
-        self.pass(&[], observer, |into, volumes| {
-            retire_source()?;
-            Ok(finish(into, volumes)?)
-        })
+        self.pass(&[], observer, |into, volumes| Ok(finish(into, volumes)?))
     }
 
     /// Like `run`, for one of several directories that are imported together. A symbolic link may lead into the
     /// `others`.
     ///
-    /// Even a complete final pass leaves the markers, so it can be repeated until `unmark_with_volumes` is called. It
-    /// adds the paths that `unmark_with_volumes` needs to `volumes`.
+    /// Even a complete final pass leaves the markers, so it can be repeated until `unmark` is called. It adds the
+    /// paths that `unmark` needs to `volumes`.
     pub(crate) fn run_among(
         &self,
         others: &[PathBuf],
@@ -152,12 +139,8 @@ impl Import<'_> {
     }
 }
 
-/// Removes the marker of an import that was interrupted after its source had been retired.
-pub fn unmark(into: &Path) -> Result<()> {
-    unmark_with_volumes(into, &[])
-}
-
-pub(crate) fn unmark_with_volumes(into: &Path, volumes: &[OsString]) -> Result<()> {
+/// Removes the markers that `run_among` has left, once the source has been retired.
+pub(crate) fn unmark(into: &Path, volumes: &[OsString]) -> Result<()> {
     let into = &RootedPath::open_root(into).map_err(|error| failed("opening", into, error))?;
     if read_marker(into)?.is_some() {
         let is_marked = |path: &RootedPath| matches!(path.node().and_then(|node| node.attribute(VOLUME)), Ok(Some(_)));

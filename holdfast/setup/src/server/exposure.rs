@@ -65,11 +65,7 @@ fn trusted_files(config: &Config, alert: &[String]) -> BTreeSet<PathBuf> {
     others.command("command", alert, mount);
     all.extend(others.trusted_files().cloned());
     for unit in config.own_units() {
-        all.extend(
-            preflight::unit_among(unit, &config.units, mount)
-                .trusted_files()
-                .cloned(),
-        );
+        all.extend(preflight::unit(unit, &config.units, mount).trusted_files().cloned());
         if let UnitControl::Compose(compose) = &unit.control {
             all.extend(compose.files().into_iter().chain([compose.directory().join(".env")]));
         }

@@ -280,7 +280,7 @@ fn obstacles(running: &Config, future: &Config, awaits_equipment: bool) -> Resul
             // The compose file has not been copied yet, so any regular file stands in for it during the check.
             compose.file.clone_from(&running.file);
         }
-        let faults = preflight::unit_among(&unit, &future.units, directory).faults;
+        let faults = preflight::unit(&unit, &future.units, directory).faults;
         found.extend(
             faults
                 .iter()

@@ -5,17 +5,11 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use holdfast_cluster::error::{Error, Result};
 use holdfast_config::{Node, Priorities};
 
-/// Parses one node, such as `n1=10.0.0.131`, `n1=10.0.0.131:7500`, `n1=fd00::1`, `n1=[fd00::1]:7500` or
-/// `n1=pbx1.example.com`.
-pub fn node(text: &str) -> Result<Node> {
-    node_of_family(text, false)
-}
-
 /// Parses all `--node` arguments. Host names resolve to IPv4, unless another node has an IPv6 address.
 pub(crate) fn nodes(texts: &[String]) -> Result<Vec<Node>> {
     let is_ipv6 = |text: &String| text.matches(':').count() > 1;
     let prefers_ipv6 = texts.iter().any(is_ipv6);
-    let nodes = texts.iter().map(|text| node_of_family(text, prefers_ipv6));
+    let nodes = texts.iter().map(|text| node(text, prefers_ipv6));
     let nodes = nodes.collect::<Result<Vec<Node>>>()?;
     // Refuse a mix of loopback and other addresses. It arises because Debian maps a machine's own name to 127.0.1.1.
     if let Some(loopback) = nodes.iter().find(|node| node.address.is_loopback())
@@ -34,7 +28,9 @@ pub(crate) fn nodes(texts: &[String]) -> Result<Vec<Node>> {
     Ok(nodes)
 }
 
-fn node_of_family(text: &str, prefers_ipv6: bool) -> Result<Node> {
+/// Parses one node, such as `n1=10.0.0.131`, `n1=10.0.0.131:7500`, `n1=fd00::1`, `n1=[fd00::1]:7500` or
+/// `n1=pbx1.example.com`.
+fn node(text: &str, prefers_ipv6: bool) -> Result<Node> {
     let wrong = || {
         expected(
             "--node",
@@ -156,15 +152,15 @@ mod tests {
     #[test]
     fn one_node() {
         assert_eq!(
-            node("n1=10.0.0.131").unwrap(),
+            node("n1=10.0.0.131", false).unwrap(),
             Node::new("n1", "10.0.0.131".parse().unwrap())
         );
-        let six = node("n2=[fd00::1]:7500").unwrap();
+        let six = node("n2=[fd00::1]:7500", false).unwrap();
         assert_eq!(
             (six.address, six.replication_port, six.control_port),
             ("fd00::1".parse().unwrap(), 7500, 7501)
         );
-        assert_eq!(node("n2=fd00::1").unwrap().replication_port, 7400);
+        assert_eq!(node("n2=fd00::1", false).unwrap().replication_port, 7400);
         for bad in [
             "n1",
             "n1=",
@@ -173,13 +169,13 @@ mod tests {
             "n1=10.0.0.1:65535",
             "n1=10.0.0.1:x",
         ] {
-            assert!(node(bad).is_err(), "{bad}");
+            assert!(node(bad, false).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn a_host_name_becomes_one_address() {
-        let named = node("n1=localhost:7500").unwrap();
+        let named = node("n1=localhost:7500", false).unwrap();
         assert_eq!(
             (named.address.to_string().as_str(), named.control_port),
             ("127.0.0.1", 7501)

@@ -572,7 +572,7 @@ impl Job {
             .context("no node is active")?;
         for directory in self.data.directories().iter().filter(|_| active.name == status.asked) {
             let copy = Path::new(&active.status.mount_path).join(self.data.path_in_mount(directory));
-            import::unmark_with_volumes(&copy, self.volumes.get(directory).map_or(&[], Vec::as_slice))?;
+            import::unmark(&copy, self.volumes.get(directory).map_or(&[], Vec::as_slice))?;
         }
         Ok(())
     }

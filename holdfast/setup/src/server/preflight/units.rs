@@ -19,7 +19,7 @@ impl Machine<'_> {
         for (index, unit) in config.units.iter().enumerate() {
             self.report_all(
                 &format!("unit[{index}]"),
-                preflight::unit_among(unit, &config.units, &config.mount.path),
+                preflight::unit(unit, &config.units, &config.mount.path),
             );
         }
         if let Some(vip) = &config.vip {
