@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_proto::events::{ReadRequest, ReadResponse};
 use holdfast_system::clock::boottime_ms;
 
-use crate::monitor::{Monitor, Peer};
+use crate::monitor::Monitor;
 use crate::{targets, traffic};
 
 const WAIT_MS_MAX: u32 = 10_000;
@@ -38,18 +38,10 @@ impl Monitor {
             }
             self.traffic.update(name, traffic);
         }
-        let peer = Peer {
-            has_events: true,
-            subscriptions: response.subscriptions,
-        };
-        self.peers().insert(name.to_owned(), peer);
+        self.peer_subscriptions()
+            .insert(name.to_owned(), response.subscriptions);
         if !response.records.is_empty() {
             self.merge(response.records);
         }
-    }
-
-    /// Records that a peer runs a release without an event history.
-    pub fn hear_older_release(&self, name: &str) {
-        self.peers().insert(name.to_owned(), Peer::default());
     }
 }

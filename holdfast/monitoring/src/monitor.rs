@@ -68,14 +68,6 @@ impl Counters {
     }
 }
 
-/// What a peer reported last about its monitoring. It is kept when the peer becomes unreachable.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Peer {
-    /// False for a peer of an older release, which neither records events nor sends alerts.
-    pub(crate) has_events: bool,
-    pub(crate) subscriptions: Vec<Subscription>,
-}
-
 /// Holds the event history, the latest status, the counters and the settings of monitoring. Each daemon has one.
 pub struct Monitor {
     pub(crate) vip: std::sync::OnceLock<Vip>,
@@ -91,7 +83,8 @@ pub struct Monitor {
     redactor: watch::Sender<Redactor>,
     pub(crate) snapshot: watch::Sender<Option<Arc<Snapshot>>>,
     sample_now: Notify,
-    peers: Mutex<BTreeMap<String, Peer>>,
+    /// The alert targets that each peer reported last. They are kept when the peer becomes unreachable.
+    peer_subscriptions: Mutex<BTreeMap<String, Vec<Subscription>>>,
     /// The faults of monitoring itself, by the name of the part.
     faults: Mutex<BTreeMap<&'static str, Notice>>,
     /// The sequence number of the last change of the journal that was written to disk, or whose write failed.
@@ -121,7 +114,7 @@ impl Monitor {
             redactor: watch::Sender::new(Redactor::for_operators(&config.file)),
             snapshot: watch::channel(None).0,
             sample_now: Notify::new(),
-            peers: Mutex::default(),
+            peer_subscriptions: Mutex::default(),
             faults: Mutex::default(),
             stored: watch::Sender::default(),
         };
@@ -240,7 +233,7 @@ impl Monitor {
         self.journal.order(&mut event, unix_ms());
         // Any node may come to send the alert, so the event is pending for the targets of all nodes.
         let mut subscriptions = targets::subscriptions(&self.settings().alerts);
-        subscriptions.extend(self.peers().values().flat_map(|peer| peer.subscriptions.clone()));
+        subscriptions.extend(self.peer_subscriptions().values().flatten().cloned());
         self.merge(vec![Record {
             pending: targets::targets_for(event.severity, &subscriptions),
             event: serde_json::to_string(&event).expect("an event is valid JSON"),
@@ -268,8 +261,8 @@ impl Monitor {
         self.counters.repaired_blocks.fetch_add(count, Ordering::Relaxed);
     }
 
-    pub(crate) fn peers(&self) -> MutexGuard<'_, BTreeMap<String, Peer>> {
-        self.peers.lock()
+    pub(crate) fn peer_subscriptions(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Subscription>>> {
+        self.peer_subscriptions.lock()
     }
 
     /// Reports or withdraws a fault of the web server or of an alert target. The PBX is not affected by either.

@@ -52,9 +52,8 @@ pub(super) async fn run(monitor: &Monitor) {
         let observation = observation(&snapshot, &alarms, now_ms);
         // Track the problems even while off duty, so that their ages are known when this node takes over.
         tracker.observe(&observation);
-        let is_able = |name: &str| monitor.peers().get(name).is_none_or(|peer| peer.has_events);
         let has_started = now_ms >= *first_ms.get_or_insert(now_ms) + STARTUP_MS;
-        if duty.step(now_ms, Some(&snapshot.status), is_able) && has_started {
+        if duty.step(now_ms, Some(&snapshot.status), |_| true) && has_started {
             drafts.extend(tracker.reconcile(&observation, &monitor.journal.open_problems()));
             let is_ready =
                 |name: &str| snapshot.assessment.health < Health::Critical && could_take_over(&snapshot, name);

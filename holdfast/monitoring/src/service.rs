@@ -10,7 +10,7 @@ use holdfast_proto::events::{ReadRequest, ReadResponse};
 use tonic::{Request, Response, Status};
 
 use holdfast_cluster::node::live::Live;
-use holdfast_cluster::node::peers::{Client, PeerError, admit};
+use holdfast_cluster::node::peers::{Client, admit};
 
 /// How long a peer holds a request open while it has no new event. With this long polling, an event arrives within
 /// milliseconds.
@@ -39,15 +39,11 @@ pub async fn pull(monitor: Arc<Monitor>, client: Arc<Client>, peer: String) {
                 })
                 .await
         };
-        match client.call(&peer, ANSWER_WITHIN, request).await {
-            Ok(response) => {
-                after = response.next;
-                monitor.hear(&peer, response);
-                continue;
-            }
-            Err(PeerError::Unsupported) => monitor.hear_older_release(&peer),
-            // The status already reports a peer that does not answer.
-            Err(_) => {}
+        // The status already reports a peer that does not answer.
+        if let Ok(response) = client.call(&peer, ANSWER_WITHIN, request).await {
+            after = response.next;
+            monitor.hear(&peer, response);
+            continue;
         }
         tokio::time::sleep(RETRY_AFTER).await;
     }

@@ -85,13 +85,10 @@ pub enum Rule {
     OfServer,
     /// vip-agent reports the finding without a sentence that gives the details.
     NoDetails,
-    /// Older releases exchange flags instead of findings. This finding clears their flag `healthy_replica`.
+    /// The replica is not healthy, so it is no source for a repair. This clears the flag `NodeState.healthy_replica`.
     OfReplica,
-    /// The finding is about free space, and leaves the flag `second_best` of older releases set.
+    /// The finding is about free space, and leaves the flag `NodeState.second_best` set.
     OfSpace,
-    /// A node does not report the finding during `holdfast switchover --force`, so that a leader of an older release
-    /// accepts the node.
-    HiddenByForce,
 }
 
 /// What the catalog declares about one finding.

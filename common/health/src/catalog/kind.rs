@@ -59,8 +59,8 @@ pub(crate) enum Level {
 /// A property of a kind of problem that some code treats specially. Each row of the catalog lists its marks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mark {
-    /// Status derives the problem from the state of all nodes. A node's own notice about it is only for its journal and
-    /// for the commands of older releases.
+    /// Status derives the problem from the state of all nodes. A node's own report of it goes to its journal, and at
+    /// most lends details to the derived problem.
     Derived,
     /// The problem belongs to the peer that its subject names, not to the node that reports it.
     AboutPeer,

@@ -502,7 +502,7 @@ catalog! {
             difference is intended, run `holdfast clear`.",
         marks: [Obstacle, OfServer],
         findings: {
-            OtherRoutes = 8: Doubtful, STANDBY, [HiddenByForce], "its routes differ from the active node's";
+            OtherRoutes = 8: Doubtful, STANDBY, [], "its routes differ from the active node's";
         }
     }
     VipContainerSource = "vip-container-source", Vip, Alarm {
@@ -640,7 +640,7 @@ catalog! {
         advice: "Install or repair it on that node. `holdfast config validate` there runs the same check.",
         marks: [Obstacle],
         findings: {
-            ProgramMissing = 23: Broken, STANDBY, [OfUpdate, HiddenByForce], "it lacks a program or file that the PBX needs";
+            ProgramMissing = 23: Broken, STANDBY, [OfUpdate], "it lacks a program or file that the PBX needs";
         }
     }
     AccountDiffers = "account-differs", Pbx, Alarm {

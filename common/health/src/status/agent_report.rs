@@ -50,19 +50,17 @@ fn notice(fault: &Fault) -> Option<Notice> {
     })
 }
 
-/// Returns the findings that an agent reports. An agent of a release before 0.3.0 reports none.
+/// Returns the findings that an agent reports.
 pub fn findings_of(report: &AgentReport) -> Findings {
-    Findings::from_bits(report.findings.unwrap_or(0))
+    Findings::from_bits(report.findings())
 }
 
 /// Returns a standby's reasons for not being ready, and the findings that they explain.
 pub fn sentences_of(report: &AgentReport) -> (Vec<String>, Findings) {
     let sentences = [&report.not_eligible_because[..], &report.obstacles].concat();
-    let explained = match report.findings {
-        _ if sentences.is_empty() => Findings::NONE,
-        Some(_) => findings_of(report).except(Rule::NoDetails),
-        // An older agent reports no findings. The daemon derives these two from its flags.
-        None => Findings::from_iter([Finding::FailedBefore, Finding::NotAble]),
+    let explained = match sentences.is_empty() {
+        true => Findings::NONE,
+        false => findings_of(report).except(Rule::NoDetails),
     };
     (sentences, explained)
 }

@@ -40,7 +40,7 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
         let key = problem.key();
         let remembered = remembered_starts.clone().find_map(|since| since.get(&key));
         problem.since = remembered.copied().unwrap_or(problem.since);
-        // A node that runs an older release does not escape file names and the output of units.
+        // The texts may quote file names and the output of units.
         problem.summary = printable(&problem.summary);
         problem.advice = printable(&problem.advice);
     }

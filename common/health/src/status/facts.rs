@@ -6,7 +6,6 @@
 use crate::placement::Facts;
 use holdfast_proto::control::Role;
 
-use crate::status::network::Links;
 use crate::status::view::{Cluster, Node};
 
 impl<'a> Cluster<'a> {
@@ -20,8 +19,8 @@ impl<'a> Cluster<'a> {
     /// Returns the result of `placement`, and the node that has reported those facts.
     pub(crate) fn placement_with_source(&self) -> Option<(Facts, &Node<'a>)> {
         let facts = |node: &Node<'a>| serde_json::from_str::<Facts>(&node.status.placement).ok();
-        let (mut facts, source) = match self.leader().filter(|node| node.reachable) {
-            Some(leader) => (facts(leader)?, leader),
+        match self.leader().filter(|node| node.reachable) {
+            Some(leader) => Some((facts(leader)?, leader)),
             None => {
                 let suspended = self.nodes.iter().filter(|node| node.role == Role::Suspended);
                 let answering = self.nodes.iter().filter(|node| node.reachable);
@@ -29,15 +28,8 @@ impl<'a> Cluster<'a> {
                 let followers = answering.clone().filter(follows_active);
                 // The node that was asked has no facts during its resync, so the other nodes follow it.
                 let mut sources = suspended.chain(followers).chain(self.asked()).chain(answering);
-                sources.find_map(|node| Some((facts(node)?, node)))?
-            }
-        };
-        // A leader of release 0.3.0 does not report which links are cut, so add those that status has found.
-        for [one, other] in Links::of(self).cut_pairs() {
-            if facts.are_linked(one, other) {
-                facts.cut_links.push([one, other]);
+                sources.find_map(|node| Some((facts(node)?, node)))
             }
         }
-        Some((facts, source))
     }
 }

@@ -99,8 +99,8 @@ fn takeover_candidates<'a>(cluster: &Cluster<'a>) -> (Vec<&'a str>, Vec<&'a str>
             let ready: Vec<_> = crate::placement::Node::ALL.into_iter().filter(is_ready).collect();
             (names_of(cluster, &ready), names_of(cluster, &successors))
         }
-        // An active node of an older release does not publish its facts. The standbys' own reports count instead, but
-        // only if both are there to form a quorum.
+        // The facts of a newer release may not be readable, and those of a node that has only just become active name no
+        // holder yet. The standbys' own reports count instead, but only if both are there to form a quorum.
         None if cluster.nodes.iter().all(|node| node.reachable) => {
             let ready = cluster.nodes.iter().filter(|node| node.could_take_over());
             (ready.map(|node| node.name).collect(), Vec::new())
@@ -141,10 +141,7 @@ fn describe_outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
         let mut problems = assessment.problems.iter();
         problems.any(|problem| problem.id == Kind::UnitOverloaded && problem.subject == unit.name)
     };
-    // An older agent has no findings. It shows that its VIP does not work only by giving up although the PBX has not
-    // failed.
-    let is_vip_useless =
-        findings.any(Rule::SilencesVip) || (agent.findings.is_none() && agent.gives_up && !agent.pbx_failed);
+    let is_vip_useless = findings.any(Rule::SilencesVip);
     // The parts with a SIP probe show whether phones get an answer. If no part has one, the critical parts stand in.
     let all_parts = || agent.units.iter().flat_map(parts);
     let has_sip_probe = all_parts().any(|part| part.has_sip_probe);

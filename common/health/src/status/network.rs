@@ -157,16 +157,6 @@ impl<'a> Links<'a> {
         })
     }
 
-    /// Returns the pairs of running nodes between which a replication connection is reported as down.
-    pub(super) fn cut_pairs(&self) -> impl Iterator<Item = [crate::placement::Node; 2]> {
-        let member = |name: &str| {
-            let index = self.cluster.nodes.iter().position(|node| node.name == name)?;
-            crate::placement::Node::ALL.get(index).copied()
-        };
-        let cut = self.failures.iter().filter(|failure| failure.replication.is_some());
-        cut.filter_map(move |failure| Some([member(failure.from)?, member(failure.to)?]))
-    }
-
     /// Returns at most two problems: one for all pairs of nodes with a replication failure, and one for the pairs in
     /// which only the control port fails.
     pub(super) fn problems(&self) -> Vec<Problem> {

@@ -32,21 +32,14 @@ pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>
 /// Converts a node's notice into a problem. Returns `None` if status derives that problem itself. The severity is at
 /// most a warning here; `service::review` raises it if the notice explains an outage.
 fn notice_problem(node: &Node<'_>, notice: &Notice) -> Option<Problem> {
-    // A release without problem ids reports a failing link only in this form. `Links` reports links instead.
-    let is_old_link = notice.id.is_empty() && notice.what.starts_with("no replication to ");
     let kind = Kind::from_id(&notice.id).unwrap_or(Kind::Unclassified);
-    if is_old_link || kind.has(Mark::Derived) {
+    if kind.has(Mark::Derived) {
         return None;
     }
     let what = notice.what.trim_end_matches('.');
     let is_about_peer = kind.has(Mark::AboutPeer) && !notice.subject.is_empty();
     let (owner, summary, subject) = if is_about_peer {
         (notice.subject.as_str(), what.to_owned(), "")
-    } else if notice.id.is_empty() {
-        // Only its text tells a notice without an id from another. The numbers in the text change, so the subject is
-        // the text up to the first digit or colon.
-        let words = what.split(|c: char| c.is_ascii_digit() || c == ':').next();
-        (node.name, format!("{}: {what}", node.name), words.unwrap_or("").trim())
     } else {
         (node.name, format!("{}: {what}", node.name), notice.subject.as_str())
     };

@@ -44,11 +44,7 @@ pub(super) fn has_failed_there_too(cluster: &Cluster<'_>, node: &Node<'_>) -> bo
         return false;
     };
     let is_that_unit = |notice: &Notice| notice.id == Kind::UnitFailed && notice.subject == agent.failed_unit;
-    let is_only_reason = match agent.findings {
-        Some(bits) => Findings::from_bits(bits) == Findings::NONE.with(Finding::FailedBefore),
-        // An older release has only a sentence for each reason.
-        None => agent.last_resort && agent.not_eligible_because.len() == 1,
-    };
+    let is_only_reason = findings_of(agent) == Findings::NONE.with(Finding::FailedBefore);
     node.reachable && is_only_reason && active.notices().any(is_that_unit)
 }
 

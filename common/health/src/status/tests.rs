@@ -9,7 +9,7 @@ use holdfast_proto::control::{
 };
 
 use super::{Health, Problem, assess, correct_readiness, headline};
-use crate::catalog::Kind;
+use crate::catalog::{Finding, Findings, Kind};
 
 const NOW: u64 = 1_700_000_000_000;
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -378,7 +378,7 @@ fn the_cost_of_an_absence_depends_on_the_other_two_nodes() {
     assert!(cost(|scene| scene.unplug("n3"), "n2").contains("would stop: n3 is unreachable."));
     assert!(cost(|scene| scene.cut("n2", "n3"), "n1").contains("would stop: n2 and n3 cannot reach each other."));
     let full: fn(&mut Scene) = |scene| {
-        let findings = crate::catalog::Findings::NONE.with(crate::catalog::Finding::DiskFull);
+        let findings = Findings::NONE.with(Finding::DiskFull);
         scene.node("n3").findings = Some(findings.bits());
     };
     assert!(cost(full, "n2").contains("n3 cannot confirm writes, because its disk is full"));
@@ -437,7 +437,8 @@ fn a_unit_that_fails_everywhere_is_one_critical_problem() {
     for standby in ["n2", "n3"] {
         scene.node(standby).could_take_over = false;
         let agent = scene.agent(standby);
-        (agent.eligible, agent.last_resort) = (false, true);
+        agent.eligible = false;
+        agent.findings = Some(Findings::NONE.with(Finding::FailedBefore).bits());
         agent.not_eligible_because = vec!["any words".into()];
         agent.failed_unit = "db".into();
     }
@@ -449,7 +450,6 @@ fn a_unit_that_fails_everywhere_is_one_critical_problem() {
 
 #[test]
 fn a_blocked_pbx_is_critical_although_it_may_not_move_and_a_past_failure_names_its_end() {
-    use crate::catalog::{Finding, Findings};
     let mut scene = Scene::asked_on("n1");
     scene.agent("n1").notices = vec![alarm(Kind::VipServiceBlocked.id(), "SIP")];
     scene.gives(Health::Degraded, &[Kind::VipServiceBlocked.id()]);
@@ -571,15 +571,14 @@ fn a_resync_is_one_problem() {
 }
 
 #[test]
-fn a_notice_from_an_older_release_is_kept_and_made_printable() {
+fn a_problem_of_a_newer_release_keeps_its_id_and_is_made_printable() {
     let mut scene = Scene::asked_on("n1");
-    scene.node("n2").links.clear();
     scene.node("n2").notices = vec![Notice {
         what: "bad\n\u{1b}[2J".into(),
-        ..alarm("", "")
+        ..alarm("not-known-yet", "")
     }];
     assert_eq!(
-        scene.gives(Health::Degraded, &[Kind::Unclassified.id()]).summary,
+        scene.gives(Health::Degraded, &["not-known-yet"]).summary,
         r"n2: bad\n\x1b[2J"
     );
 }
@@ -669,9 +668,6 @@ fn the_headline_promises_a_takeover_only_if_the_standbys_could_elect() {
         why.unwrap(),
         "You can switch over to n2 or n3. If n1 fails now, calls stop, because n2 and n3 cannot form a quorum."
     );
-    // The facts of release 0.3.0 have no links.
-    scene.place(|_| {});
-    assert_eq!(scene.headline(), expected);
 }
 
 #[test]

@@ -201,17 +201,13 @@ impl<'a> Cluster<'a> {
     pub fn why_vip_wait(&self) -> Option<String> {
         let holder = self.active().and_then(|node| Some((node.name, node.agent()?)));
         if let Some((name, agent)) = holder.filter(|(_, agent)| !agent.vip_gated) {
-            return Some(match agent.vip_gate_problem.as_str() {
-                "" => format!("vip-agent on {name} is of an older release"),
-                why => format!("{name} has no gate: {why}"),
-            });
+            let separator = if agent.vip_gate_problem.is_empty() { "" } else { ": " };
+            return Some(format!("{name} has no gate{separator}{}", agent.vip_gate_problem));
         }
         let is_unsure =
             |node: &&Node<'a>| node.reachable && node.name != self.status.active && !node.status.knows_only_gated_vips;
         let unsure = self.nodes.iter().find(is_unsure)?.name;
-        Some(format!(
-            "{unsure} has just started or seen a VIP without a gate, or a daemon is of an older release"
-        ))
+        Some(format!("{unsure} has just started or seen a VIP without a gate"))
     }
 
     /// Returns the latest change of the active node that any node remembers, and the node that took over.
@@ -297,11 +293,8 @@ impl<'a> Node<'a> {
 
     /// Returns true if this standby could take over, or if priority 0 is the only reason why not.
     pub fn is_ready(&self) -> bool {
-        let is_only_reason = match self.status.findings {
-            Some(bits) => Findings::from_bits(bits).without(&[Finding::NeverServes]).is_ready(),
-            // An older release has only a sentence for each reason.
-            None => self.status.cannot_because.len() == 1,
-        };
+        let findings = Findings::from_bits(self.status.findings());
+        let is_only_reason = findings.without(&[Finding::NeverServes]).is_ready();
         self.could_take_over() || (self.never_serves() && self.role == Role::Standby && is_only_reason)
     }
 

@@ -16,7 +16,7 @@ use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::orders::Register;
 use holdfast_cluster::node::peers::Peers;
 use holdfast_config::{Unit, UnitControl};
-use holdfast_health::catalog::{Finding, Findings, Rule};
+use holdfast_health::catalog::{Finding, Findings};
 use holdfast_health::status::procedures::{self, Progress};
 use holdfast_health::status::{Key, Record, software};
 use holdfast_proto::control::{self as proto, AgentReport};
@@ -113,20 +113,6 @@ impl AgentLink {
         self.send_facts_to_replicator();
     }
 
-    /// Returns the reasons why the PBX would not work on this standby. The list is empty on the active node, where the
-    /// state of the units shows whether the PBX works.
-    pub(crate) fn obstacles(&self) -> Vec<String> {
-        if self.local.view().role != Role::None || self.local.config.never_serves() {
-            return Vec::new();
-        }
-        let state = self.state();
-        let reported = state.report.iter().flat_map(|agent| &agent.obstacles);
-        reported
-            .chain(state.differences.iter().map(|notice| &notice.what))
-            .cloned()
-            .collect()
-    }
-
     /// Passes each change of the operator's orders on to the replicator.
     pub(crate) async fn forward_orders(self: Arc<Self>) {
         let mut changes = self.register.changes();
@@ -161,19 +147,6 @@ impl AgentLink {
         software::differences(own, &state.active_software)
     }
 
-    /// Returns true while `holdfast switchover --force` moves the active role to this node. A leader of an older
-    /// release allows that only if this node reports no differences.
-    ///
-    /// The order's value is the term in which it was given. The switchover takes one election, so the order is valid
-    /// for that term and the next.
-    fn is_switchover_forced(&self) -> bool {
-        let term = self
-            .register
-            .value(Key::Force(&self.local.node().name))
-            .and_then(|term| term.parse::<u64>().ok());
-        term.is_some_and(|term| self.local.view().term <= term.saturating_add(1))
-    }
-
     /// Returns true if the active node is a peer whose PBX has been healthy for its units' whole `restart_window_ms`.
     fn is_pbx_stable_elsewhere(&self) -> bool {
         let active = self.local.active().and_then(|name| self.peers.last_status(&name));
@@ -195,24 +168,15 @@ impl AgentLink {
         // Gather the inputs before locking the state, because `software_differences` takes the same lock.
         let has_other_software = !self.software_differences().is_empty();
         let lacks_units = self.lacks_units();
-        let is_switchover_forced = self.is_switchover_forced();
         let orders = self.register.current();
         let config = self.local.live.current();
         let is_held_by_procedure = self.is_held_by_procedure(&orders);
         let state = self.state();
         let mut facts = AgentFacts::of(state.report.as_ref(), state.is_mountable);
-        // An agent of an older release reports its obstacles only as text, without findings.
-        let has_obstacles = facts.findings.is_none() && state.report.iter().any(|agent| !agent.obstacles.is_empty());
         facts.differences = Findings::NONE
-            .with_if(has_other_software || has_obstacles, Finding::OtherSoftware)
-            .with_if(!state.differences.is_empty(), Finding::OtherAccounts);
-        // Hide what would make a leader of an older release refuse the forced switchover.
-        if is_switchover_forced {
-            facts.differences = Findings::NONE;
-            facts.findings = facts.findings.map(|findings| findings.except(Rule::HiddenByForce));
-        }
-        // Add this finding afterwards, so that `--force` does not hide it. Such an agent would start no PBX.
-        facts.differences = facts.differences.with_if(lacks_units, Finding::AgentWithoutUnits);
+            .with_if(has_other_software, Finding::OtherSoftware)
+            .with_if(!state.differences.is_empty(), Finding::OtherAccounts)
+            .with_if(lacks_units, Finding::AgentWithoutUnits);
         facts.priority = config.config.priority();
         // A node that started without a VIP may have taken one from its configuration file since.
         let adopted_vip_wait = self

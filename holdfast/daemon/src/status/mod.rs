@@ -1,5 +1,5 @@
-//! Collects this node's status from the parts of the daemon. This module only reads them, and `holdfast_health::status`
-//! assesses the result.
+//! Collects this node's status from the parts of the daemon, and joins it with the peers' into the cluster's status. It
+//! also remembers when each problem began, and writes this node's problems to the log.
 
 mod changed_files;
 mod clocks;
@@ -30,7 +30,6 @@ use holdfast_recordings::service::Sessions;
 use holdfast_replicator::register;
 use holdfast_storage::disk::io_uring_refusal;
 use holdfast_system::clock::{boottime_ms, unix_ms};
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -150,8 +149,6 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         resident_bytes: resident_bytes(),
         mac_address: sources.local.mac_address.clone(),
         unix_ms: unix_ms(),
-        guards_restores: true,
-        marks_orders: true,
         config_file: sources.local.config.file.to_string_lossy().into_owned(),
         file_system_created_ns: sources.backup.file_system_created_ns.load(Ordering::Relaxed),
         priority: Some(sources.local.live.current().config.priority()),
@@ -162,17 +159,18 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         snapshots: sources.snapshots.list(),
 
         software_differences: sources.agent.software_differences(),
-        obstacles: sources.agent.obstacles(),
         accounts,
         pbx_jails,
-        knows_legal_holds: true,
         settings: sources.agent.settings(),
         scrub: Some(sources.scrubber.message()),
         recordings: sources.recordings.status(),
         links: links::of(sources, &view, now),
-        problem_since: HashMap::new(),
         log_lines_dropped: notices::log_lines_dropped(agent.as_ref()),
         agent,
+        // Release 0.5.0 takes a peer without these flags for an older one.
+        guards_restores: true,
+        knows_legal_holds: true,
+        marks_orders: true,
         ..sources.local.for_exchange(&view).status(&trust, now)
     };
     // Read the register (the replicated state outside the log) after the list of snapshots. A backup job records its

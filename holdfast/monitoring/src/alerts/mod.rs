@@ -47,8 +47,8 @@ pub(crate) async fn run(monitor: &Monitor, target: Target) {
         let now_ms = boottime_ms();
         let snapshot = monitor.snapshot();
         let status = snapshot.as_ref().map(|snapshot| &snapshot.status);
-        let is_able = |name: &str| match monitor.peers().get(name) {
-            Some(peer) => peer.subscriptions.iter().any(|one| one.target == target.name()),
+        let is_able = |name: &str| match monitor.peer_subscriptions().get(name) {
+            Some(subscriptions) => subscriptions.iter().any(|one| one.target == target.name()),
             None => is_set,
         };
         let is_isolated = status.is_some_and(|status| !duty::has_quorum(status));

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_fuse_mount::traffic::{self, BOUNDS_US, Latencies};
-use holdfast_health::catalog::Kind;
 use holdfast_health::status::Health;
 use holdfast_health::status::view::{Cluster, Node, phases};
 use holdfast_proto::UnitState;
@@ -186,7 +185,7 @@ fn health(out: &mut MetricWriter<'_>, snapshot: &Snapshot, cluster: &Cluster<'_>
                 ("id", problem.id.as_str()),
                 ("severity", problem.severity.as_str()),
                 ("node", problem.node.as_deref().unwrap_or_default()),
-                ("subject", public_subject(&problem.id, &problem.subject)),
+                ("subject", public_subject(&problem.subject)),
             ];
             labels(pairs)
         })
@@ -205,15 +204,10 @@ fn health(out: &mut MetricWriter<'_>, snapshot: &Snapshot, cluster: &Cluster<'_>
     out.gauge("term", "The Raft term.", [sample([], snapshot.status.term as f64)])
 }
 
-/// Returns a problem's subject, unless that has a path or is a piece of an older release's message. Every local user
-/// can read the metrics.
-fn public_subject<'a>(id: &str, subject: &'a str) -> &'a str {
+/// Returns a problem's subject, unless that has a path. Every local user can read the metrics.
+fn public_subject(subject: &str) -> &str {
     let has_path = subject.split_whitespace().any(|word| word.starts_with('/'));
-    if has_path || id == Kind::Unclassified.id() {
-        ""
-    } else {
-        subject
-    }
+    if has_path { "" } else { subject }
 }
 
 fn nodes(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result {
@@ -602,9 +596,8 @@ mod tests {
 
     #[test]
     fn a_subject_names_a_unit_but_no_file() {
-        assert_eq!(public_subject("unit-failed", "pbx/calls"), "pbx/calls");
-        assert_eq!(public_subject("foreign-mount", "/srv/holdfast/calls of alice"), "");
-        assert_eq!(public_subject("unclassified", "cannot read calls/alice.wav"), "");
+        assert_eq!(public_subject("pbx/calls"), "pbx/calls");
+        assert_eq!(public_subject("/srv/holdfast/calls of alice"), "");
     }
 
     #[test]

@@ -11,8 +11,6 @@ use holdfast_proto::control::{self as proto, AgentReport, LeaseFacts};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AgentFacts {
     pub connected: bool,
-    /// Neither the agent nor the mount keeps this node from serving.
-    pub eligible: bool,
     /// The agent has stopped the PBX and released the virtual IP for the role of this term.
     pub released_term: u64,
     pub vip_held: bool,
@@ -22,17 +20,8 @@ pub struct AgentFacts {
     /// needs a lease whose successor waits for the VIP to expire.
     pub vip_ungated: bool,
     pub units_healthy: bool,
-    /// The PBX or the virtual IP does not come up on this node.
-    pub gives_up: bool,
-    /// This node is ineligible only because the PBX failed here before.
-    pub last_resort: bool,
     /// The mount has failed on this machine, whatever the agent reports.
     pub cannot_mount: bool,
-    /// Set with `gives_up` when a critical unit has used up its restarts, so there is nothing more to wait for.
-    pub pbx_failed: bool,
-    /// This standby has other software than the active node, or lacks what the PBX needs. It serves only if no other
-    /// node can.
-    pub software_differs: bool,
     /// An operator has drained this node. It gives the role away and does not take it.
     pub drained: bool,
     /// The revision of `holdfast pbx stop` if that is in force, and otherwise 0. The node only passes it on to its
@@ -40,19 +29,14 @@ pub struct AgentFacts {
     pub stop_order: u64,
     /// The sum of the units' stop timeouts, which a reload may have raised since the daemon started. 0: not reported.
     pub units_stop_ms: u64,
-    /// The agent is being stopped, and stops the PBX.
-    pub stopping: bool,
-    /// The interface of a VIP has no carrier.
-    pub no_carrier: bool,
     /// The agent kills the PBX instead of holding it.
     pub ends_hold: bool,
     /// This node's priority. 0 counts as the default, because only `Config::never_serves` keeps a node from serving.
     pub priority: u32,
     /// Allows a failback to a node that has been ready for this long, regardless of `orders` and `calls`.
     pub failback_after_ms: Option<u64>,
-    /// The faults that the agent has found. An agent of an older release reports none, and the flags above count
-    /// instead.
-    pub findings: Option<Findings>,
+    /// The faults that the agent has found.
+    pub findings: Findings,
     /// What the daemon has found by comparing this node with the active one.
     pub differences: Findings,
     pub orders: Orders,
@@ -64,33 +48,26 @@ pub struct AgentFacts {
 }
 
 impl AgentFacts {
-    /// Extracts the facts from a report, which is `None` while the agent is not connected. The caller adds
-    /// `software_differs` and the orders.
+    /// Extracts the facts from a report, which is `None` while the agent is not connected. The caller adds the
+    /// differences, the priority and the orders.
     pub fn of(report: Option<&AgentReport>, can_mount: bool) -> Self {
         let Some(report) = report else {
             return Self {
-                eligible: can_mount,
                 cannot_mount: !can_mount,
                 ..Self::default()
             };
         };
         Self {
             connected: true,
-            eligible: report.eligible && can_mount,
             released_term: report.released_term,
             vip_held: report.vip_held,
             vip_in_use: report.vip_in_use,
             vip_ungated: !report.vip_gated,
             units_healthy: report.units_healthy_unix_ms > 0,
-            gives_up: report.gives_up,
-            last_resort: report.last_resort && can_mount,
             cannot_mount: !can_mount,
-            pbx_failed: report.pbx_failed,
-            stopping: report.stopping,
-            no_carrier: report.no_carrier,
             ends_hold: report.ends_hold,
             units_stop_ms: report.units_config.as_ref().map_or(0, |units| units.stop_timeout_ms),
-            findings: report.findings.map(Findings::from_bits),
+            findings: Findings::from_bits(report.findings()),
             calls: report.calls.as_ref().and_then(|calls| calls.count),
             ..Self::default()
         }
@@ -98,28 +75,15 @@ impl AgentFacts {
 
     /// Returns the findings of the agent and the daemon.
     pub(super) fn all_findings(&self, needs_agent: bool) -> Findings {
-        let reported = match self.findings {
-            _ if !needs_agent => Findings::NONE,
-            _ if !self.connected => Findings::NONE.with(Finding::AgentMissing),
-            Some(findings) => findings,
-            None => self.findings_from_flags(),
+        let reported = match (needs_agent, self.connected) {
+            (false, _) => Findings::NONE,
+            (true, false) => Findings::NONE.with(Finding::AgentMissing),
+            (true, true) => self.findings,
         };
         reported
             .union(self.differences)
-            .with_if(self.software_differs, Finding::OtherSoftware)
             .with_if(self.cannot_mount, Finding::MountFailed)
             .with_if(self.drained, Finding::Drained)
-    }
-
-    /// Derives the findings for an agent of an older release.
-    fn findings_from_flags(&self) -> Findings {
-        Findings::NONE
-            .with_if(self.pbx_failed, Finding::PbxFailed)
-            .with_if(self.gives_up && !self.pbx_failed, Finding::VipFailed)
-            .with_if(self.no_carrier, Finding::LinkDown)
-            .with_if(self.stopping, Finding::AgentStopping)
-            .with_if(!self.eligible && self.last_resort, Finding::FailedBefore)
-            .with_if(!self.eligible && !self.last_resort, Finding::NotAble)
     }
 }
 
@@ -133,7 +97,7 @@ impl View {
         LeaseFacts {
             role: role.into(),
             term,
-            // An agent of an older release has no gate and reads only the first field.
+            // An agent without a gate may rely only on the first of these two.
             lease_until_ms: self.ungated_lease_until_ms,
             gated_lease_until_ms: self.lease_until_ms,
             vip_not_before_ms: self.vip_not_before_ms,
