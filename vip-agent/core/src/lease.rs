@@ -7,44 +7,10 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use holdfast_health::placement::Intent;
-use holdfast_proto::control::{LeaseFacts, Role as WireRole};
+use holdfast_proto::control::LeaseFacts;
+pub use holdfast_proto::control::Role;
 
 use crate::clock::BootMs;
-
-/// The daemon's role, reduced to the cases that matter to the VIP and the PBX.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
-    /// The node has no role. This includes a node that is starting, catching up, a candidate or halted.
-    Standby,
-    /// The node was elected, and is applying the log and mounting the file system.
-    Promoting,
-    Active,
-    /// The lease has expired or the disks stall. Requests to the file system wait.
-    Suspended,
-    /// The role has ended without a switchover.
-    Lost,
-    /// A switchover to another node is in progress.
-    Handover,
-}
-
-impl From<WireRole> for Role {
-    fn from(role: WireRole) -> Self {
-        match role {
-            WireRole::Promoting => Self::Promoting,
-            WireRole::Active => Self::Active,
-            WireRole::Suspended => Self::Suspended,
-            WireRole::Lost => Self::Lost,
-            WireRole::Handover => Self::Handover,
-            WireRole::Unspecified
-            | WireRole::Starting
-            | WireRole::Standby
-            | WireRole::CatchingUp
-            | WireRole::Candidate
-            | WireRole::Halted
-            | WireRole::Down => Self::Standby,
-        }
-    }
-}
 
 /// The operator's standing orders, as far as they concern the PBX. A revision rises each time its command is given.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -71,6 +37,7 @@ impl Orders {
 /// One message of the daemon to the agent, and the time of its arrival. Other crates have unrelated types of this name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Facts {
+    /// A node without a role counts as `Standby`, even if it is starting, catching up, a candidate or halted.
     pub role: Role,
     /// The Raft term of the role.
     pub term: u64,
@@ -119,7 +86,10 @@ impl Facts {
     pub fn new(wire: &LeaseFacts, heard: BootMs) -> Self {
         let instant = |ms: u64| (ms > 0).then_some(BootMs(ms));
         Self {
-            role: wire.role().into(),
+            role: match wire.role() {
+                role @ (Role::Promoting | Role::Active | Role::Suspended | Role::Lost | Role::Handover) => role,
+                _ => Role::Standby,
+            },
             term: wire.term,
             lease_until: instant(wire.lease_until_ms.max(wire.gated_lease_until_ms)),
             gate_needed_after: (wire.gated_lease_until_ms > wire.lease_until_ms).then_some(BootMs(wire.lease_until_ms)),
@@ -172,7 +142,6 @@ impl Facts {
             }
         };
         match self.role {
-            Role::Standby => Standing::Idle,
             Role::Lost => Standing::Lost,
             Role::Suspended => match without_lease(self.grace_until.unwrap_or(default_grace_end)) {
                 // The lease is renewed while the disks stall. No other node can serve then, so the PBX keeps running.
@@ -185,6 +154,7 @@ impl Facts {
             Role::Handover if has_lease => Standing::Handover,
             // The lease has expired without newer facts, or a promotion has no lease yet.
             Role::Promoting | Role::Active | Role::Handover => without_lease(default_grace_end),
+            _ => Standing::Idle,
         }
     }
 }

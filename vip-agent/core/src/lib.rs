@@ -732,7 +732,7 @@ impl Core {
                 self.mount_term = Some(facts.term);
                 self.role_term = facts.term;
             }
-            Role::Lost | Role::Standby => {
+            _ => {
                 if facts.role == Role::Lost {
                     // An agent that started after the role began has not seen its term, but the PBX may have run in it.
                     self.role_term = self.role_term.max(facts.term);
