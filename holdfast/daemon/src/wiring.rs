@@ -288,7 +288,7 @@ impl Tasks {
             readiness::record_healthy_runs(parts.local.clone(), parts.agent.clone(), parts.register.clone())
         });
         tasks.spawn_restarting(parts, |parts| {
-            readiness::watch_sameness(parts.local.clone(), parts.agent.clone(), parts.register.clone())
+            readiness::watch_parity(parts.local.clone(), parts.agent.clone(), parts.register.clone())
         });
         tasks.spawn_restarting(parts, |parts| {
             procedures::supervise(parts.local.clone(), parts.register.clone(), parts.monitor.clone())

@@ -4,11 +4,11 @@ mod containers;
 mod jobs;
 mod ocf;
 mod outcomes;
+mod parity;
 mod planned_work;
 mod priorities;
 mod readiness;
 mod reload;
-mod sameness;
 
 use std::fs;
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 use blake3::{Hash, Hasher};
 use holdfast_config::{Config, Unit, Vip, service_files};
 use holdfast_health::catalog::{Fault, Finding, Findings};
-use holdfast_health::status::sameness::{ComparedPath, OpenFiles};
+use holdfast_health::status::parity::{ComparedPath, OpenFiles};
 use holdfast_proto::control::{DataVersion, Listener, RecordedImage, Software, TcpPorts};
 use holdfast_system::{links, readers};
 use parking_lot::Mutex;

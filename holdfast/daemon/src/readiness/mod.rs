@@ -2,8 +2,8 @@
 //! depends on, and each standby compares its own with them.
 
 mod accounts;
+mod parity;
 mod proof;
-mod sameness;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use holdfast_config::UnitControl;
 use holdfast_health::status::requirements::{Ports, taken_ports};
 use holdfast_proto::UnitState;
 use holdfast_proto::control::{NodeStatus, Notice, Role};
+pub(crate) use parity::{awaits_ports, missing_ports, watch_parity};
 pub(crate) use proof::record_healthy_runs;
-pub(crate) use sameness::{awaits_ports, missing_ports, watch_sameness};
 
 use crate::agent::AgentLink;
 use holdfast_cluster::node::local::LocalNode;

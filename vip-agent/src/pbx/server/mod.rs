@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use holdfast_config::{Config, Vip, VipAddress};
-use holdfast_health::status::sameness::{OpenFiles, Settings};
+use holdfast_health::status::parity::{OpenFiles, Settings};
 use holdfast_system::interfaces;
 use tokio::task::spawn_blocking;
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use holdfast_health::status::sameness::Zone;
+use holdfast_health::status::parity::Zone;
 
 /// Returns `None` if the zone cannot be read. `root` is the root directory.
 pub(super) fn read(root: &Path) -> Option<Zone> {

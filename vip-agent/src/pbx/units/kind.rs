@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use holdfast_config::{Unit, UnitControl};
 use holdfast_health::catalog::Fault;
-use holdfast_health::status::sameness::OpenFiles;
+use holdfast_health::status::parity::OpenFiles;
 use rustix::process::{Resource, getrlimit};
 use vip_agent_core::{Ends, Event, Intervention, Observation, Seen, Verb};
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use holdfast_config::Unit;
 use holdfast_health::catalog::Fault;
-use holdfast_health::status::sameness::OpenFiles;
+use holdfast_health::status::parity::OpenFiles;
 use holdfast_system::processes::Process;
 use parking_lot::Mutex;
 use tokio::time::Instant;

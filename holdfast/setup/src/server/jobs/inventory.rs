@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use holdfast_config::Config;
-use holdfast_health::status::sameness::JobPart;
+use holdfast_health::status::parity::JobPart;
 use holdfast_system::escape;
 
 use super::files::{self, is_executable, is_in_system, is_periodic, name_of};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_config::compose::Remarks;
-use holdfast_health::status::sameness::OpenFiles;
+use holdfast_health::status::parity::OpenFiles;
 
 use super::container::Container;
 use super::project::Project;

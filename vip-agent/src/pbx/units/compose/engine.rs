@@ -18,7 +18,7 @@ use bollard::query_parameters::{
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
 use futures::{Stream, TryStreamExt as _, future};
-use holdfast_health::status::sameness::OpenFiles;
+use holdfast_health::status::parity::OpenFiles;
 use holdfast_proto::control::Listener;
 use holdfast_system::docker::ImageContent;
 use tokio::sync::mpsc;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use holdfast_config::{Unit, UnitControl};
-use holdfast_health::status::sameness::OpenFiles;
+use holdfast_health::status::parity::OpenFiles;
 use vip_agent_core::{Observation, Reported, Seen, Verb};
 
 use super::{Compose, Mode};

@@ -17,7 +17,7 @@ mod starts;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use holdfast_health::status::sameness::OpenFiles;
+use holdfast_health::status::parity::OpenFiles;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use vip_agent_core::Intervention;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use holdfast_cluster::node::cadence::next_turn;
 use holdfast_cluster::server::backup_key;
 use holdfast_health::status::Key;
-use holdfast_health::status::sameness::{self, JobPart, PortWatch, ServerWatch, Settings};
+use holdfast_health::status::parity::{self, JobPart, PortWatch, ServerWatch, Settings};
 use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, Notice};
 use holdfast_setup::server::jobs;
@@ -32,7 +32,7 @@ struct Files {
     unused_ssh_files: Vec<String>,
 }
 
-pub(crate) async fn watch_sameness(local: Arc<LocalNode>, agent: Arc<AgentLink>, register: Arc<Register>) {
+pub(crate) async fn watch_parity(local: Arc<LocalNode>, agent: Arc<AgentLink>, register: Arc<Register>) {
     // The first reading may take seconds, for which the comparison of the ports must not wait.
     let (sender, files) = watch::channel(None);
     tokio::join!(read_files(&local, sender), compare(&local, &agent, &register, files));
@@ -121,10 +121,10 @@ fn healthy_ports(report: &AgentReport) -> Option<BTreeSet<u32>> {
 /// server's settings nor any ports, so there is nothing to wait for.
 pub(crate) fn awaits_ports(local: &LocalNode, agent: Option<&AgentReport>, register: &Register) -> bool {
     let reports_ports = agent.is_some_and(|report| !report.server.is_empty() && has_critical_unit(report));
-    reports_ports && local.is_active() && register.inspect(|orders| sameness::awaits_ports(orders, &local.node().name))
+    reports_ports && local.is_active() && register.inspect(|orders| parity::awaits_ports(orders, &local.node().name))
 }
 
 pub(crate) fn missing_ports(local: &LocalNode, register: &Register) -> Option<Notice> {
-    let notice = register.inspect(|orders| sameness::missing_ports(orders, &local.node().name));
+    let notice = register.inspect(|orders| parity::missing_ports(orders, &local.node().name));
     notice.filter(|_| local.is_active())
 }
