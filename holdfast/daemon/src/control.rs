@@ -61,7 +61,8 @@ impl Control for ControlService {
 
     async fn get_cluster_status(&self, _: Request<ClusterStatusRequest>) -> Result<Response<ClusterStatus>, Status> {
         self.peers.refresh().await;
-        status::current(&self.status).await.map(Response::new)
+        let (status, _) = status::current(&self.status).await?;
+        Ok(Response::new(status))
     }
 
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<Self::CheckStream>, Status> {

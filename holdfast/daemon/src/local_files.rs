@@ -11,9 +11,8 @@ use holdfast_cluster::server::local_changes::{
     LocalDirectory, ReplicatedDigests, full_path, is_watched, read_replicated,
 };
 use holdfast_cluster::server::local_directories::binds;
-use holdfast_health::catalog::Kind;
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::words;
-use holdfast_proto::control::Notice;
 use holdfast_proto::local_files::local_files_server::LocalFiles;
 use holdfast_proto::local_files::{Changes, ListRequest, ReadRequest};
 use holdfast_proto::software::{Chunk, Done};
@@ -49,7 +48,7 @@ pub(crate) struct LocalFilesService {
     local: Arc<LocalNode>,
     watched: Arc<Mutex<BTreeMap<PathBuf, Watched>>>,
     /// Status reads this, so it is not locked during a scan.
-    notice: Arc<Mutex<Option<Notice>>>,
+    problem: Arc<Mutex<Option<Problem>>>,
 }
 
 impl LocalFilesService {
@@ -57,25 +56,25 @@ impl LocalFilesService {
         Self {
             local,
             watched: Arc::default(),
-            notice: Arc::default(),
+            problem: Arc::default(),
         }
     }
 
-    pub(crate) fn notice(&self) -> Option<Notice> {
-        self.notice.lock().clone()
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        self.problem.lock().clone()
     }
 
     pub(crate) async fn watch(self) {
         loop {
             let this = self.clone();
             let is_forced = false;
-            // The notice reports an error.
+            // The problem reports an error.
             let _ = blocking(move || this.scan(is_forced)).await;
             next_turn(EVERY).await;
         }
     }
 
-    /// Scans the directories that are due, or all of them, and updates the notice.
+    /// Scans the directories that are due, or all of them, and updates the problem.
     fn scan(&self, is_forced: bool) -> io::Result<()> {
         let (current, mut all) = (self.local.live.current(), self.watched.lock());
         let (config, is_active) = (
@@ -130,10 +129,10 @@ impl LocalFilesService {
                 escape::path(full_path(first))
             )
         });
-        *self.notice.lock() = failure
+        *self.problem.lock() = failure
             .clone()
             .or(changed)
-            .map(|what| Kind::LocalFilesChanged.notice(what));
+            .map(|what| Problem::new(Kind::LocalFilesChanged, what));
         failure.map_or(Ok(()), |why| Err(io::Error::other(why)))
     }
 

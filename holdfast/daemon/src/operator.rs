@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use holdfast_health::catalog::Kind;
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::{Key, Owner, Record, leaving_node, procedures};
 use holdfast_proto::control::operator_server::Operator;
 use holdfast_proto::control::{Order, OrderAnswer, OrderRequest, Orders};
@@ -156,7 +156,7 @@ impl OperatorService {
             let has_units = match *node == self.local.node().name {
                 true => self.local.needs_agent(),
                 false => (self.peers.fresh_status(node).await)
-                    .is_some_and(|status| status.notices.iter().all(|notice| notice.id != Kind::ConfigPending)),
+                    .is_some_and(|status| Problem::find(&status.notices, Kind::ConfigPending).is_none()),
             };
             if !has_units {
                 return Err(refuse("which does not have the new configuration in effect".to_owned()));

@@ -1,10 +1,10 @@
-//! Measures the store's volume once a second, and keeps the resulting notices for status.
+//! Measures the store's volume once a second, and keeps the resulting problems for status.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_cluster::node::cadence::next_turn;
-use holdfast_proto::control::Notice;
+use holdfast_health::catalog::Problem;
 use holdfast_replicator::write::space::Shortage;
 use holdfast_system::clock::boottime_ms;
 use parking_lot::Mutex;
@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use holdfast_cluster::node::local::{LocalNode, floors};
 
 #[derive(Default)]
-pub(crate) struct Warnings(Mutex<Vec<Notice>>);
+pub(crate) struct Warnings(Mutex<Vec<Problem>>);
 
 impl Warnings {
-    pub(crate) fn notices(&self) -> Vec<Notice> {
+    pub(crate) fn problems(&self) -> Vec<Problem> {
         self.0.lock().clone()
     }
 }
@@ -24,7 +24,7 @@ pub(crate) async fn follow(local: Arc<LocalNode>, warnings: Arc<Warnings>) {
     let mut watch = holdfast_monitoring::space::Watch::new(floors(&local.config), local.handle.log_bytes());
     loop {
         let store = local.handle.store().clone();
-        // If the volume cannot be measured, the previous notices stay.
+        // If the volume cannot be measured, the previous problems stay.
         if let Ok(Ok(space)) = tokio::task::spawn_blocking(move || store.space()).await {
             let view = local.view();
             let shortage = if view.role.accepts() {
@@ -32,8 +32,8 @@ pub(crate) async fn follow(local: Arc<LocalNode>, warnings: Arc<Warnings>) {
             } else {
                 Shortage::None
             };
-            let notices = watch.observe(boottime_ms(), space, &view.growth, shortage);
-            *warnings.0.lock() = notices;
+            let problems = watch.observe(boottime_ms(), space, &view.growth, shortage);
+            *warnings.0.lock() = problems;
         }
         next_turn(Duration::from_secs(1)).await;
     }

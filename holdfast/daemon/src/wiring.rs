@@ -304,7 +304,7 @@ impl Tasks {
                 parts.server.clone(),
             )
         });
-        tasks.spawn_restarting(parts, status::log_notices);
+        tasks.spawn_restarting(parts, status::log_problems);
         tasks.spawn_restarting(parts, |parts| space::follow(parts.local.clone(), parts.space.clone()));
         tasks.spawn_restarting(parts, |parts| {
             holdfast_backup::service::watch(parts.local.clone(), parts.register.clone(), parts.backup.clone())

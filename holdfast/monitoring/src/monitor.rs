@@ -8,10 +8,10 @@ use std::time::Duration;
 use holdfast_config::monitoring::{self, Monitoring};
 use holdfast_config::redact::Redactor;
 use holdfast_config::{Config, Vip};
-use holdfast_health::catalog::Severity;
+use holdfast_health::catalog::{Problem, Severity};
 use holdfast_health::status as report;
 use holdfast_health::status::Assessment;
-use holdfast_proto::control::{ClusterStatus, NodeStatus, Notice};
+use holdfast_proto::control::{ClusterStatus, NodeStatus};
 use holdfast_proto::events::{Record, Subscription};
 use holdfast_system::clock::{boottime_ms, unix_ms};
 use holdfast_system::escape::printable;
@@ -86,7 +86,7 @@ pub struct Monitor {
     /// The alert targets that each peer reported last. They are kept when the peer becomes unreachable.
     peer_subscriptions: Mutex<BTreeMap<String, Vec<Subscription>>>,
     /// The faults of monitoring itself, by the name of the part.
-    faults: Mutex<BTreeMap<&'static str, Notice>>,
+    faults: Mutex<BTreeMap<&'static str, Problem>>,
     /// The sequence number of the last change of the journal that was written to disk, or whose write failed.
     pub(crate) stored: watch::Sender<u64>,
 }
@@ -142,13 +142,16 @@ impl Monitor {
 
     /// Calls `status` periodically and publishes the result as the snapshot, until the caller's runtime ends. While a
     /// call hangs, no further one is started.
-    pub async fn sample<F: Future<Output = Option<ClusterStatus>>>(self: Arc<Self>, status: impl Fn() -> F) {
+    pub async fn sample<F: Future<Output = Option<(ClusterStatus, Assessment)>>>(
+        self: Arc<Self>,
+        status: impl Fn() -> F,
+    ) {
         loop {
-            if let Some(status) = status().await {
+            if let Some((status, assessment)) = status().await {
                 self.snapshot.send_replace(Some(Arc::new(Snapshot {
                     at_ms: boottime_ms(),
-                    assessment: report::assess(&status),
                     status,
+                    assessment,
                 })));
             }
             tokio::select! {
@@ -266,16 +269,14 @@ impl Monitor {
     }
 
     /// Reports or withdraws a fault of the web server or of an alert target. The PBX is not affected by either.
-    pub(crate) fn set_fault(&self, part: &'static str, fault: Option<Notice>) {
+    pub(crate) fn set_fault(&self, part: &'static str, fault: Option<Problem>) {
         let mut faults = self.faults.lock();
-        let since_unix_ms = faults.remove(part).map_or_else(unix_ms, |known| known.since_unix_ms);
-        if let Some(fault) = fault {
-            faults.insert(part, Notice { since_unix_ms, ..fault });
-        }
+        faults.remove(part);
+        faults.extend(fault.map(|fault| (part, fault)));
     }
 
     /// Returns the current faults of the web server and of the alert targets.
-    pub fn notices(&self) -> Vec<Notice> {
+    pub fn problems(&self) -> Vec<Problem> {
         let faults = self.faults.lock();
         faults.values().cloned().collect()
     }

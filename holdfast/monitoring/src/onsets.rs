@@ -2,10 +2,12 @@
 
 use std::collections::HashMap;
 
+use holdfast_health::catalog::Problem;
+use holdfast_system::clock::unix_ms;
+use parking_lot::Mutex;
+
 /// A condition that returns within this time has not ended.
 const LINGER_MS: u64 = 2_500;
-
-use parking_lot::Mutex;
 
 /// The start of a condition by the wall clock, and its age by CLOCK_BOOTTIME.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +46,15 @@ impl Onsets {
         }
         known.retain(|_, seen| now_ms < seen.last_ms + LINGER_MS);
         current
+    }
+
+    /// Takes all problems that exist at `now_ms`, and gives each the start time with which it was first seen.
+    pub fn stamp(&self, now_ms: u64, problems: &mut [Problem]) {
+        let start = |problem: &Problem| if problem.since > 0 { problem.since } else { unix_ms() };
+        let onsets = self.observe(now_ms, problems.iter().map(|problem| (problem.key(), start(problem))));
+        for problem in problems {
+            problem.since = onsets[&problem.key()].unix_ms;
+        }
     }
 }
 

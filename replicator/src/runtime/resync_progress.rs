@@ -3,9 +3,9 @@
 //! A resync may first *prepare* by recomputing the checksums of the local files. It then makes one or more *passes*,
 //! each of which compares all metadata keys with the source's, piece by piece, and fetches what differs.
 
-use holdfast_health::catalog::Kind;
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::words;
-use holdfast_proto::control::{CopyProgress, Notice};
+use holdfast_proto::control::CopyProgress;
 use holdfast_storage::store::KeptRecord;
 use holdfast_system::clock::{boottime_ms, unix_ms};
 use parking_lot::{Mutex, MutexGuard};
@@ -260,7 +260,7 @@ impl Progress {
     }
 
     /// Describes the resync for the operator.
-    pub fn notice(&self) -> Notice {
+    pub fn problem(&self) -> Problem {
         let now_ms = boottime_ms();
         let stalled_ms = now_ms.saturating_sub(self.progressed_ms);
         let advice = "The resync continues automatically, even after an interruption. Keep both other nodes running until this node has caught up.";
@@ -322,11 +322,7 @@ impl Progress {
         } else {
             Kind::ResyncRunning
         };
-        Notice {
-            advice,
-            since_unix_ms: self.began_unix_ms,
-            ..kind.notice(what)
-        }
+        Problem::new(kind, what).advise(advice).since(self.began_unix_ms)
     }
 }
 
@@ -351,9 +347,9 @@ mod tests {
         };
         assert_eq!(guessed_too_low.left_ms(2000), 0);
         assert!(
-            progress.notice().what.contains("25 % compared"),
+            progress.problem().summary.contains("25 % compared"),
             "{}",
-            progress.notice().what
+            progress.problem().summary
         );
     }
 
@@ -422,8 +418,8 @@ mod tests {
         assert!((400_000..500_000).contains(&left), "{left}");
         progress.preparing = Some((10, 100));
         progress.marks = [Mark { at_ms: 0, done: 0 }; 2];
-        let notice = progress.notice();
-        assert!(notice.what.contains("10 of 100, about "), "{}", notice.what);
+        let problem = progress.problem();
+        assert!(problem.summary.contains("10 of 100, about "), "{}", problem.summary);
     }
 
     #[test]
@@ -432,14 +428,14 @@ mod tests {
         shown.begins("n1", 100, 0);
         shown.trouble("the connection was cut".into());
         shown.begins("n1", 100, 0);
-        assert!(shown.get().notice().what.contains("the connection was cut"));
+        assert!(shown.get().problem().summary.contains("the connection was cut"));
         shown.update(|progress| progress.keys = 50);
-        let notice = shown.get().notice();
-        assert_eq!(notice.id, "resync-running");
+        let problem = shown.get().problem();
+        assert_eq!(problem.id(), "resync-running");
         assert!(
-            !notice.serious && notice.what.contains("50 % compared"),
+            !problem.needs_action && problem.summary.contains("50 % compared"),
             "{}",
-            notice.what
+            problem.summary
         );
     }
 
@@ -450,21 +446,21 @@ mod tests {
             shown.begins("n1", 100, 0);
             shown.update(|progress| progress.keys = 100);
         }
-        let notice = shown.get().notice();
+        let problem = shown.get().problem();
         assert!(
-            notice.what.contains("pass 4") && notice.advice.contains("log_mib"),
-            "{notice:?}"
+            problem.summary.contains("pass 4") && problem.advice.contains("log_mib"),
+            "{problem:?}"
         );
     }
 
     #[test]
-    fn the_notice_reports_whether_a_consistent_state_is_kept() {
+    fn the_problem_reports_whether_a_consistent_state_is_kept() {
         let what = |fallback| {
             let progress = Progress {
                 fallback,
                 ..Progress::default()
             };
-            progress.notice().what
+            progress.problem().summary
         };
         let changed_unix_s = unix_ms() / 1000 - 7200;
         assert!(what(Fallback::Kept { changed_unix_s }).ends_with("keeps its consistent state of 2 h 0 min ago"));
@@ -476,8 +472,8 @@ mod tests {
     fn the_reason_for_a_blocked_resync_is_reported() {
         let shown = Shown::default();
         shown.trouble("no node is active".into());
-        let notice = shown.get().notice();
-        assert!(notice.serious && notice.what.contains("no node is active"));
-        assert_eq!(notice.id, "resync-blocked");
+        let problem = shown.get().problem();
+        assert!(problem.needs_action && problem.summary.contains("no node is active"));
+        assert_eq!(problem.id(), "resync-blocked");
     }
 }

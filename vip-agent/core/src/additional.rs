@@ -123,7 +123,7 @@ impl Additional {
             let failed =
                 "the VIP could not be added here when this node was active; fix the cause, then run `holdfast clear`";
             let trouble = member.address.trouble().map(str::to_owned);
-            let why = trouble.or_else(|| Some(member.address.objection()?.what));
+            let why = trouble.or_else(|| Some(member.address.objection()?.summary));
             let why = why.or_else(|| member.has_failed.then(|| failed.to_owned()))?;
             Some(format!("{}: {why}", member.name))
         })

@@ -18,7 +18,7 @@ use super::raised_faults::RaisedFaults;
 use super::{Duty, VipPolicy};
 use crate::clock::{BootMs, Now, UnixMs};
 use conflict::Conflict;
-use holdfast_health::catalog::{Fault, Finding, Kind};
+use holdfast_health::catalog::{Finding, Kind, Problem};
 use reachability::Reachability;
 
 /// What the lease and the role require of a VIP.
@@ -327,7 +327,7 @@ impl Address {
     }
 
     /// Returns why this node, as a standby, should take over only if no other can.
-    pub(super) fn objection(&self) -> Option<Fault> {
+    pub(super) fn objection(&self) -> Option<Problem> {
         self.reachability.objection()
     }
 

@@ -1,7 +1,7 @@
 //! Collects the faults that this agent has found on its node. The daemon decides from their findings where the PBX runs
 //! (docs/internals/placement.md).
 
-use holdfast_health::catalog::{Fault, Finding};
+use holdfast_health::catalog::{Finding, Problem};
 
 use super::{Address, Core};
 use crate::clock::Now;
@@ -10,38 +10,56 @@ use crate::lease::{Role, Standing};
 impl Core {
     /// Returns everything that is wrong. `holdfast_health::status::agent_report::report_of` turns the list into a
     /// report.
-    pub fn faults(&self, now: Now) -> Vec<Fault> {
+    pub fn faults(&self, now: Now) -> Vec<Problem> {
         let stopping =
-            (self.is_shutting_down).then(|| Fault::found(Finding::AgentStopping, "vip-agent is being stopped"));
+            (self.is_shutting_down).then(|| Problem::unlisted(Finding::AgentStopping, "vip-agent is being stopped"));
         let no_interface = self.address.as_ref().and_then(Address::trouble);
-        let no_interface = no_interface.map(|why| Fault::found(Finding::NoInterface, why));
-        let mut faults: Vec<Fault> = stopping.into_iter().chain(no_interface).collect();
+        let no_interface = no_interface.map(|why| Problem::unlisted(Finding::NoInterface, why));
+        let mut faults: Vec<Problem> = stopping.into_iter().chain(no_interface).collect();
         if self.is_standby(now) {
             faults.extend(self.vip_faults_as_standby());
         }
-        let of_units = self.pbx.faults(now.boot, self.standing(now.boot)).into_iter();
-        faults.extend(of_units.map(|fault| fault.beyond_repair(self.is_supervising())));
+        faults.extend(self.faults_of_units(now));
         if self.is_supervising() {
-            faults.extend(self.faults_of_held_vips());
+            faults.extend(self.findings_of_held_vips().map(|(finding, _)| Problem::from(finding)));
             faults.extend(self.pbx.is_left_alone().then(|| Finding::LeftAlone.into()));
         }
-        faults.extend(self.raised_faults.iter().map(|raised| raised.fault.clone()));
+        faults.extend(self.raised_faults.iter().cloned());
         faults
     }
 
+    /// Returns true if a fault keeps the active node from serving, and nothing that this agent could do has helped.
+    pub(super) fn gives_up(&self, now: Now) -> bool {
+        self.is_supervising()
+            && (!self.faults_of_units(now).is_empty() || self.findings_of_held_vips().any(|(_, gives_up)| gives_up))
+    }
+
+    /// Returns true if the agent gives up because a critical unit has used up its restarts.
+    pub(super) fn pbx_failed(&self, now: Now) -> bool {
+        self.is_supervising()
+            && self
+                .faults_of_units(now)
+                .iter()
+                .any(|fault| fault.finding == Some(Finding::PbxFailed))
+    }
+
+    fn faults_of_units(&self, now: Now) -> Vec<Problem> {
+        self.pbx.faults(now.boot, self.standing(now.boot))
+    }
+
     /// Returns the reasons why this standby should not take the VIPs.
-    pub(super) fn vip_faults_as_standby(&self) -> impl Iterator<Item = Fault> {
+    pub(super) fn vip_faults_as_standby(&self) -> impl Iterator<Item = Problem> {
         let additional = self.additional.objections();
         let failures = (self.commands.objection().into_iter()).chain(self.earlier_vip_failures.iter().cloned());
         (self.address.as_ref().and_then(Address::objection).into_iter())
-            .chain(additional.map(|why| Fault::found(Finding::AdditionalVipFailed, why)))
-            .chain(failures.map(|why| Fault::found(Finding::FailedBefore, why)))
+            .chain(additional.map(|why| Problem::unlisted(Finding::AdditionalVipFailed, why)))
+            .chain(failures.map(|why| Problem::unlisted(Finding::FailedBefore, why)))
             .chain(self.reach.faults_as_standby())
     }
 
-    /// Returns the faults of the VIPs on the active node. They need no text, because each has an alarm that describes
-    /// it.
-    fn faults_of_held_vips(&self) -> impl Iterator<Item = Fault> {
+    /// Returns the findings of the VIPs on the active node, each with whether the agent gives up for it. They need no
+    /// text, because each has an alarm that describes it.
+    fn findings_of_held_vips(&self) -> impl Iterator<Item = (Finding, bool)> {
         let first = self
             .address
             .as_ref()
@@ -49,8 +67,7 @@ impl Core {
         let reach = self.reach.fault().map(|finding| (finding, self.reach.gives_up()));
         let commands = self.commands.has_given_up().then_some((Finding::VipFailed, true));
         let additional = self.additional.faults().map(|finding| (finding, true));
-        let all = [first, reach, commands].into_iter().flatten().chain(additional);
-        all.map(|(finding, gives_up)| Fault::from(finding).beyond_repair(gives_up))
+        [first, reach, commands].into_iter().flatten().chain(additional)
     }
 
     pub(super) fn is_standby(&self, now: Now) -> bool {

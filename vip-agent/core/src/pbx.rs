@@ -12,7 +12,7 @@ mod reload;
 use std::time::Duration;
 
 use holdfast_config::Unit;
-use holdfast_health::catalog::{Fault, Finding};
+use holdfast_health::catalog::{Finding, Problem};
 
 use super::Duty;
 use super::raised_faults::RaisedFaults;
@@ -326,11 +326,11 @@ impl Pbx {
 
     /// Returns the failure of a critical unit on a node that has a role. On a standby, it returns the reasons against
     /// starting the PBX here.
-    pub(super) fn faults(&self, now: BootMs, standing: Standing) -> Vec<Fault> {
+    pub(super) fn faults(&self, now: BootMs, standing: Standing) -> Vec<Problem> {
         if !matches!(standing, Standing::Idle | Standing::Waiting) {
             let failed = self.failed_unit(now);
-            let fault =
-                failed.map(|(unit, why)| Fault::found(Finding::PbxFailed, format!("unit {unit} has failed: {why}")));
+            let fault = failed
+                .map(|(unit, why)| Problem::unlisted(Finding::PbxFailed, format!("unit {unit} has failed: {why}")));
             return fault.into_iter().collect();
         }
         let failure = self.failure.iter().map(|Failure { unit, why, .. }| {
@@ -342,7 +342,7 @@ impl Pbx {
         let units = self.retiring.iter().chain(&self.units);
         let units = units.filter_map(|unit| unit.blocks_promotion(now));
         failure
-            .map(|why| Fault::found(Finding::FailedBefore, why))
+            .map(|why| Problem::unlisted(Finding::FailedBefore, why))
             .chain(units)
             .collect()
     }

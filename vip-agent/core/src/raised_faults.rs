@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_health::catalog::{Alarm, Fault, Kind};
+use holdfast_health::catalog::{Kind, Problem};
 
 use crate::clock::{Now, UnixMs};
 
@@ -13,22 +13,15 @@ const KEPT_MS: u64 = 10 * 60 * 1000;
 
 /// An alarm or an event. Raising it again replaces the whole value.
 pub(super) struct RaisedFault {
-    /// The fault always has an `alarm`, whose `needs_action` is false for an event.
-    pub(super) fault: Fault,
+    /// Its `needs_action` is true for an alarm, and false for an event.
+    problem: Problem,
     last_raised: UnixMs,
 }
 
 impl RaisedFault {
     /// Replaces the advice of the fault's kind with more specific steps.
     pub(super) fn advise(&mut self, advice: &str) {
-        if let Some(alarm) = &mut self.fault.alarm {
-            advice.clone_into(&mut alarm.advice);
-        }
-    }
-
-    /// Returns true for an alarm, and false for an event.
-    pub(super) fn needs_action(&self) -> bool {
-        self.fault.alarm.as_ref().is_some_and(|alarm| alarm.needs_action)
+        advice.clone_into(&mut self.problem.advice);
     }
 }
 
@@ -83,25 +76,16 @@ impl RaisedFaults {
             None => (subject.to_owned(), what),
         };
         let key = (kind, subject.clone());
-        let earlier = self.all.remove(&key).and_then(|earlier| earlier.fault.alarm);
-        let since_unix_ms = match earlier {
-            Some(earlier) if earlier.needs_action == needs_action => earlier.since_unix_ms,
+        let earlier = self.all.remove(&key).map(|earlier| earlier.problem);
+        let since = match earlier {
+            Some(earlier) if earlier.needs_action == needs_action => earlier.since,
             _ => now.unix.0,
         };
-        let fault = Fault {
-            kind,
-            subject,
-            what,
-            finding: None,
-            alarm: Some(Alarm {
-                advice: kind.advice(),
-                since_unix_ms,
-                needs_action,
-            }),
-            is_beyond_repair: false,
-        };
         self.all.entry(key).or_insert(RaisedFault {
-            fault,
+            problem: Problem::new(kind, what)
+                .about(&subject)
+                .since(since)
+                .needs_action(needs_action),
             last_raised: now.unix,
         })
     }
@@ -114,7 +98,7 @@ impl RaisedFaults {
     /// Clears the alarms about a unit and its services.
     pub(super) fn clear_alarms_of(&mut self, unit: &str) {
         self.all
-            .retain(|(_, subject), raised| !raised.needs_action() || subject.split('/').next() != Some(unit));
+            .retain(|(_, subject), raised| !raised.problem.needs_action || subject.split('/').next() != Some(unit));
     }
 
     /// Removes all faults. One whose cause lasts is raised again in the next step.
@@ -128,7 +112,7 @@ impl RaisedFaults {
     }
 
     /// Returns the faults in the order of their kinds and subjects.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &RaisedFault> {
-        self.all.values()
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Problem> {
+        self.all.values().map(|raised| &raised.problem)
     }
 }

@@ -61,7 +61,7 @@ impl Core {
             completed: self.orders.completed.clone(),
             ended_stops: self.ended_stops.clone(),
             failed_unit: self.pbx.lasting_failure(self.last_step),
-            vip_failures: failures.map(|fault| fault.what).collect(),
+            vip_failures: failures.map(|fault| fault.summary).collect(),
         };
         let is_new = self.stored_record.as_ref() != Some(&record);
         is_new.then(|| (key, serde_json::json!(record).to_string()))

@@ -1,7 +1,7 @@
 //! Builds the part of the agent's report to the daemon that follows from the core's state. The agent and the simulation
 //! both use it.
 
-use holdfast_health::catalog::Fault;
+use holdfast_health::catalog::Problem;
 use holdfast_health::status::agent_report::report_of;
 use holdfast_proto::control::AgentReport;
 
@@ -14,7 +14,7 @@ pub fn role_report(core: &Core, now: Now) -> AgentReport {
 }
 
 /// Does what `role_report` does, with further faults that were found outside the core.
-pub fn role_report_with(core: &Core, now: Now, others: impl IntoIterator<Item = Fault>) -> AgentReport {
+pub fn role_report_with(core: &Core, now: Now, others: impl IntoIterator<Item = Problem>) -> AgentReport {
     let mut faults = core.faults(now);
     faults.extend(others);
     AgentReport {
@@ -23,6 +23,8 @@ pub fn role_report_with(core: &Core, now: Now, others: impl IntoIterator<Item = 
         vip_gated: core.is_gated(),
         released_term: core.released_term(),
         units_healthy_unix_ms: core.units_healthy_since().map_or(0, |time| time.0),
+        gives_up: core.gives_up(now),
+        pbx_failed: core.pbx_failed(now),
         no_carrier: core.lacks_carrier(),
         ends_hold: core.ends_hold(now.boot),
         records: core.changed_records(),

@@ -311,7 +311,7 @@ fn a_unit_started_by_somebody_on_a_standby_is_killed_and_reported() {
     }));
     world.pass(6000);
     assert_eq!(world.running, [false]);
-    let alarms = world.core.raised_faults.iter().filter(|raised| raised.needs_action());
+    let alarms = world.core.raised_faults.iter().filter(|raised| raised.needs_action);
     assert_eq!(alarms.count(), 2);
     assert!(world.reports("vip-stray") && world.reports("unit-stray"));
 }

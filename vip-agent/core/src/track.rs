@@ -20,7 +20,7 @@ mod recovery;
 use std::time::Duration;
 
 use holdfast_config::Unit;
-use holdfast_health::catalog::{Fault, Finding, Kind};
+use holdfast_health::catalog::{Finding, Kind, Problem};
 use holdfast_proto::UnitState;
 
 use super::interventions::Interventions;
@@ -618,7 +618,7 @@ impl UnitTracker {
     }
 
     /// Returns why this unit makes its node, as a standby, unfit to take over.
-    pub(super) fn blocks_promotion(&self, now: BootMs) -> Option<Fault> {
+    pub(super) fn blocks_promotion(&self, now: BootMs) -> Option<Problem> {
         let name = &self.policy.name;
         let is_stopped = self.state == State::Stopped;
         let finding = if is_stopped {
@@ -637,7 +637,7 @@ impl UnitTracker {
             (State::Unknown, ..) => format!("unit {name} has not been checked yet"),
             _ => format!("unit {name} is still running on this standby"),
         };
-        Some(Fault::found(finding, why))
+        Some(Problem::unlisted(finding, why))
     }
 
     /// Returns the unit's state as status shows it.

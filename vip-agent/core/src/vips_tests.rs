@@ -171,7 +171,7 @@ impl Node {
     }
 
     fn problems(&self) -> Vec<(&str, &str)> {
-        let faults = self.core.raised_faults.iter().map(|raised| &raised.fault);
+        let faults = self.core.raised_faults.iter();
         faults.map(|fault| (fault.kind.id(), fault.subject.as_str())).collect()
     }
 }

@@ -262,7 +262,7 @@ impl World {
 
     pub(super) fn has_alarm(&self, words: &str) -> bool {
         let mut all = self.core.raised_faults.iter();
-        all.any(|raised| raised.needs_action() && raised.fault.what.contains(words))
+        all.any(|raised| raised.needs_action && raised.summary.contains(words))
     }
 
     /// Returns the text of each alarm and event.
@@ -270,15 +270,12 @@ impl World {
         self.core
             .raised_faults
             .iter()
-            .map(|raised| raised.fault.what.as_str())
+            .map(|raised| raised.summary.as_str())
             .collect()
     }
 
     pub(super) fn reports(&self, id: &str) -> bool {
-        self.core
-            .raised_faults
-            .iter()
-            .any(|raised| raised.fault.kind.id() == id)
+        self.core.raised_faults.iter().any(|raised| raised.kind.id() == id)
     }
 
     pub(super) fn take(&mut self) -> Vec<Duty> {
@@ -611,13 +608,5 @@ impl Core {
 
     pub(super) fn is_last_resort(&self, now: Now) -> bool {
         role_report(self, now).last_resort
-    }
-
-    pub(super) fn gives_up(&self, now: Now) -> bool {
-        role_report(self, now).gives_up
-    }
-
-    pub(super) fn pbx_failed(&self, now: Now) -> bool {
-        role_report(self, now).pbx_failed
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_config::Unit;
-use holdfast_health::catalog::{Fault, Kind};
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::words;
 use holdfast_system::processes::{Process, examples};
 use holdfast_system::{escape, mounts};
@@ -19,7 +19,11 @@ const NAMED_MAX: usize = 5;
 
 /// Scans the units' open files every few seconds while this node is active, and calls `report` in each round. A file is
 /// reported only if the previous scan has found it too, so that one that is only being saved is left out.
-pub(crate) async fn watch(critical: Vec<(Unit, Arc<Runner>)>, cluster: Arc<ClusterView>, report: impl Fn(Vec<Fault>)) {
+pub(crate) async fn watch(
+    critical: Vec<(Unit, Arc<Runner>)>,
+    cluster: Arc<ClusterView>,
+    report: impl Fn(Vec<Problem>),
+) {
     let mut seen = vec![BTreeSet::<PathBuf>::new(); critical.len()];
     loop {
         let mut faults = Vec::new();
@@ -46,7 +50,7 @@ pub(crate) async fn watch(critical: Vec<(Unit, Arc<Runner>)>, cluster: Arc<Clust
                     "unit {} writes to files{place} that are not replicated, such as {names}",
                     unit.name
                 );
-                let fault = Fault::alarm(Kind::UnitLocalData, what).about(&unit.name);
+                let fault = Problem::new(Kind::UnitLocalData, what).about(&unit.name);
                 faults.push(match runner.compose() {
                     Some(_) => {
                         fault.advise("Give that path a volume below the mount, or add it to the unit's `local_data`.")

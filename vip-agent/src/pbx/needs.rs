@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use holdfast_config::{Unit, Vip, preflight};
-use holdfast_health::catalog::{Fault, Finding, Kind};
+use holdfast_health::catalog::{Finding, Kind, Problem};
 
 /// The keys of the commands without which the PBX can still serve calls.
 const OPTIONAL: [&str; 5] = ["calls_command", "check", "check_command", "reach", "release"];
@@ -17,7 +17,7 @@ pub(crate) struct Needs {
 
 #[derive(Default)]
 pub(crate) struct Found {
-    pub faults: Vec<Fault>,
+    pub faults: Vec<Problem>,
     /// A text that changes with the programs and with the machine. It is part of the software's fingerprint.
     pub stamp: String,
 }
@@ -63,7 +63,7 @@ impl Needs {
 }
 
 /// Returns the fault for something that this node lacks. `is_needed` means that the PBX could not serve without it.
-pub(crate) fn unavailable(subject: &str, what: String, is_needed: bool) -> Fault {
-    let fault = Fault::alarm(Kind::UnitUnavailable, what).about(subject);
+pub(crate) fn unavailable(subject: &str, what: String, is_needed: bool) -> Problem {
+    let fault = Problem::new(Kind::UnitUnavailable, what).about(subject);
     fault.with_finding(is_needed.then_some(Finding::ProgramMissing))
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use blake3::{Hash, Hasher};
 use holdfast_config::{Config, Unit, Vip, service_files};
-use holdfast_health::catalog::{Fault, Finding, Findings};
+use holdfast_health::catalog::{Finding, Findings, Problem};
 use holdfast_health::status::parity::{ComparedPath, OpenFiles};
 use holdfast_proto::control::{DataVersion, Listener, RecordedImage, Software, TcpPorts};
 use holdfast_system::{links, readers};
@@ -41,7 +41,7 @@ pub(crate) const MISSING: &str = "missing";
 pub(crate) struct Inventory {
     pub software: Vec<Software>,
     /// What each check has found last.
-    faults: BTreeMap<Check, Vec<Fault>>,
+    faults: BTreeMap<Check, Vec<Problem>>,
     pub listeners: Vec<Listener>,
     pub tcp_ports: Option<TcpPorts>,
     /// The server's own settings, as JSON.
@@ -71,7 +71,7 @@ enum Check {
 #[derive(Default)]
 pub(crate) struct Surveyed {
     pub software: Vec<Software>,
-    pub problems: Vec<Fault>,
+    pub problems: Vec<Problem>,
     pub images: Vec<RecordedImage>,
     pub versions: Vec<DataVersion>,
     /// True if the unit is critical, and its software has another version than its data.
@@ -81,11 +81,11 @@ pub(crate) struct Surveyed {
 }
 
 impl Inventory {
-    pub(crate) fn faults(&self) -> impl Iterator<Item = Fault> {
+    pub(crate) fn faults(&self) -> impl Iterator<Item = Problem> {
         self.faults.values().flatten().cloned()
     }
 
-    fn set_faults(&mut self, check: Check, faults: impl IntoIterator<Item = Fault>) {
+    fn set_faults(&mut self, check: Check, faults: impl IntoIterator<Item = Problem>) {
         let known = self.faults.entry(check).or_default();
         *known = with_start_times(faults.into_iter(), known);
     }
@@ -207,14 +207,14 @@ impl Surveyor {
     }
 
     /// Returns a function that replaces this check's faults in the inventory.
-    fn reporter(&self, check: Check) -> impl Fn(Vec<Fault>) + use<> {
+    fn reporter(&self, check: Check) -> impl Fn(Vec<Problem>) + use<> {
         let inventory = self.inventory.clone();
         move |faults| inventory.send_modify(|inventory| inventory.set_faults(check, faults))
     }
 }
 
 /// Keeps the systemd drop-ins of the units' services up to date, and reports a failure as a fault.
-async fn keep_drop_ins(drop_ins: Arc<Mutex<DropIns>>, binds: Arc<Binds>, report: impl Fn(Vec<Fault>)) {
+async fn keep_drop_ins(drop_ins: Arc<Mutex<DropIns>>, binds: Arc<Binds>, report: impl Fn(Vec<Problem>)) {
     loop {
         let drop_ins = drop_ins.clone();
         let binds = binds.clone();
@@ -293,7 +293,7 @@ async fn take_inventory(
                 rounds.iter().any(|round| round.has_other_version),
                 Finding::OtherVersion,
             );
-            let faults = named.chain(found.faults).chain(findings.iter().map(Fault::from));
+            let faults = named.chain(found.faults).chain(findings.iter().map(Problem::from));
             inventory.set_faults(Check::Units, faults);
             inventory.images = rounds.iter().flat_map(|round| round.images.clone()).collect();
             inventory.versions = rounds.iter().flat_map(|round| round.versions.clone()).collect();
@@ -313,17 +313,11 @@ fn fingerprint(stamp: &str, software: &[Software]) -> String {
     blake3::hash(format!("{stamp}{digests:?}").as_bytes()).to_hex()[..16].to_owned()
 }
 
-/// Gives each alarm the time at which a round first found it.
-fn with_start_times(faults: impl Iterator<Item = Fault>, earlier: &[Fault]) -> Vec<Fault> {
-    let stamp = |mut fault: Fault| {
-        let earlier = earlier
-            .iter()
-            .find(|known| known.what == fault.what)
-            .and_then(|known| known.alarm.as_ref());
-        if let Some(alarm) = &mut fault.alarm {
-            alarm.since_unix_ms = earlier.map_or_else(|| clock::now().unix.0, |known| known.since_unix_ms);
-        }
-        fault
+/// Gives each problem the time at which a round first found it.
+fn with_start_times(faults: impl Iterator<Item = Problem>, earlier: &[Problem]) -> Vec<Problem> {
+    let stamp = |fault: Problem| {
+        let known = earlier.iter().find(|known| known.summary == fault.summary);
+        fault.since(known.map_or_else(|| clock::now().unix.0, |known| known.since))
     };
     faults.map(stamp).collect()
 }

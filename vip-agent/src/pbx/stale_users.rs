@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use holdfast_config::binds::{is_dead, resolve_parent};
 use holdfast_config::link_target;
-use holdfast_health::catalog::{Fault, Kind};
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_system::escape;
 use holdfast_system::mounts::{self, Mount};
 use holdfast_system::processes::Process;
@@ -185,7 +185,7 @@ fn describe(process: &Process) -> String {
 }
 
 /// Scans the processes every few seconds while the mount is writable, and calls `report` in each round.
-pub(crate) async fn watch(binds: Arc<Binds>, cluster: Arc<ClusterView>, report: impl Fn(Vec<Fault>)) {
+pub(crate) async fn watch(binds: Arc<Binds>, cluster: Arc<ClusterView>, report: impl Fn(Vec<Problem>)) {
     let mut scanner = Scanner::default();
     loop {
         let binds = binds.clone();
@@ -210,7 +210,7 @@ pub(crate) async fn watch(binds: Arc<Binds>, cluster: Arc<ClusterView>, report: 
         if users.is_empty() {
             report(Vec::new());
         } else {
-            report(vec![Fault::alarm(Kind::StaleDirectoryInUse, what)]);
+            report(vec![Problem::new(Kind::StaleDirectoryInUse, what)]);
         }
         tokio::time::sleep(EVERY).await;
     }

@@ -2,7 +2,6 @@
 //!
 //! The enum `Kind` itself is generated from the rows in `rows.rs`.
 
-use holdfast_proto::control::Notice;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{Kind, manual};
@@ -78,8 +77,8 @@ pub enum Mark {
     /// The problem belongs to the topic of the VIP or the PBX, but is never the reason why vip-agent calls its node
     /// unfit to serve.
     NoObjection,
-    /// A fault of this kind that has a finding names something that the node lacks. Only a standby's status mentions it
-    /// as a reason why the node is not ready.
+    /// A problem of this kind that has a finding names something that the node lacks. Only a standby's status mentions
+    /// it as a reason why the node is not ready.
     Obstacle,
     /// The problem does not matter on a node with priority 0, which never serves.
     OfServer,
@@ -151,23 +150,6 @@ impl Kind {
     /// Returns the advice as plain text. Whoever raises the problem replaces it only to name more specific steps.
     pub fn advice(self) -> String {
         manual::without_links(self.row().advice)
-    }
-
-    /// Returns the form in which a daemon or an agent reports this problem. `what` describes the instance.
-    pub fn notice(self, what: impl Into<String>) -> Notice {
-        Notice {
-            id: self.id().to_owned(),
-            what: what.into(),
-            advice: self.advice(),
-            serious: self.needs_action(),
-            ..Notice::default()
-        }
-    }
-}
-
-impl PartialEq<Kind> for String {
-    fn eq(&self, kind: &Kind) -> bool {
-        self == kind.id()
     }
 }
 

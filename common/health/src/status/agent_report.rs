@@ -1,53 +1,50 @@
-//! Converts between vip-agent's list of faults and `AgentReport`, the message that the agent sends to the daemon.
+//! Converts between vip-agent's problems and `AgentReport`, the message that the agent sends to the daemon.
 //!
-//! Current releases read the report's *findings*, a bit for each fault that affects where the PBX runs. Older releases
-//! read only its flags and sentences, so each report has both forms.
+//! The report has a notice for each listed problem, a bit for each finding, and sentences that say why a standby is not
+//! ready.
 
-use crate::catalog::{Fault, Finding, Findings, Grade, Mark, Rule};
+use crate::catalog::{Finding, Findings, Grade, Mark, Problem, Rule};
 use holdfast_proto::control::{AgentReport, Notice};
 
-/// Returns a report in which only the fields that follow from these faults are set. `is_standby` is true while the node
-/// has no role.
-pub fn report_of(faults: &[Fault], is_standby: bool) -> AgentReport {
-    let findings: Findings = faults.iter().filter_map(|fault| fault.finding).collect();
-    // A fault with a finding and a text becomes a sentence in one of two lists. An obstacle is something that the node
-    // lacks. An objection makes the node ineligible, unless the fault is already reported as an alarm.
-    let described = faults
-        .iter()
-        .filter(|fault| fault.finding.is_some() && !fault.what.is_empty());
-    let (obstacles, mut objections): (Vec<_>, Vec<_>) = described.partition(|fault| fault.kind.has(Mark::Obstacle));
-    objections.retain(|fault| fault.alarm.is_none());
-    let objection_findings: Findings = objections.iter().filter_map(|fault| fault.finding).collect();
-    let beyond_repair = || faults.iter().filter(|fault| fault.is_beyond_repair);
-    AgentReport {
-        findings: Some(findings.bits()),
-        notices: faults.iter().filter_map(notice).collect(),
-        eligible: objections.is_empty(),
-        not_eligible_because: sentences(&objections),
-        obstacles: sentences(&obstacles),
-        last_resort: is_standby && !objections.is_empty() && objection_findings.grade() < Grade::Unable,
-        gives_up: beyond_repair().next().is_some(),
-        pbx_failed: beyond_repair().any(|fault| fault.finding == Some(Finding::PbxFailed)),
-        stopping: findings.contains(Finding::AgentStopping),
-        ..AgentReport::default()
+/// Returns a report in which only the fields that follow from these problems are set. `is_standby` is true while the
+/// node has no role.
+pub fn report_of(problems: &[Problem], is_standby: bool) -> AgentReport {
+    let mut report = AgentReport::default();
+    let mut findings = Findings::NONE;
+    let mut against_eligibility = Findings::NONE;
+    for problem in problems {
+        if problem.is_listed {
+            report.notices.push(Notice::from(problem));
+        }
+        let Some(finding) = problem.finding else { continue };
+        findings = findings.with(finding);
+        if problem.summary.is_empty() {
+            continue;
+        }
+        // Something that the node lacks leaves it eligible. A listed problem of another kind needs no sentence.
+        if problem.kind.has(Mark::Obstacle) {
+            report.obstacles.push(problem.summary.clone());
+        } else if !problem.is_listed {
+            report.not_eligible_because.push(problem.summary.clone());
+            against_eligibility = against_eligibility.with(finding);
+        }
     }
+    report.findings = Some(findings.bits());
+    report.eligible = report.not_eligible_because.is_empty();
+    // Only a daemon of release 0.5.0 reads these two flags.
+    report.last_resort = is_standby && !report.eligible && against_eligibility.grade() < Grade::Unable;
+    report.stopping = findings.contains(Finding::AgentStopping);
+    report
 }
 
-fn sentences(faults: &[&Fault]) -> Vec<String> {
-    faults.iter().map(|fault| fault.what.clone()).collect()
+/// Returns the problems that an agent reports.
+pub fn problems_of(report: &AgentReport) -> impl Iterator<Item = Problem> {
+    report.notices.iter().map(Problem::from)
 }
 
-/// Returns the notice for a fault that status lists as a problem of its own.
-fn notice(fault: &Fault) -> Option<Notice> {
-    let alarm = fault.alarm.as_ref()?;
-    Some(Notice {
-        id: fault.kind.id().to_owned(),
-        subject: fault.subject.clone(),
-        what: fault.what.clone(),
-        advice: alarm.advice.clone(),
-        since_unix_ms: alarm.since_unix_ms,
-        serious: alarm.needs_action,
-    })
+/// Returns the problems that an agent reports about one unit.
+pub fn problems_of_unit(report: &AgentReport, unit: &str) -> impl Iterator<Item = Problem> {
+    problems_of(report).filter(move |problem| problem.subject == unit)
 }
 
 /// Returns the findings that an agent reports.
@@ -72,11 +69,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_fault_goes_into_the_fields_in_which_released_daemons_look_for_it() {
-        let missing = Fault::alarm(Kind::UnitUnavailable, "no program").with_finding(Some(Finding::ProgramMissing));
-        let other_version = Fault::alarm(Kind::VersionDiffers, "16").with_finding(Some(Finding::OtherVersion));
-        let mut faults = vec![missing, other_version, Finding::Updating.into()];
-        let report = report_of(&faults, true);
+    fn each_problem_goes_into_the_fields_in_which_released_daemons_look_for_it() {
+        let missing = Problem::new(Kind::UnitUnavailable, "no program").with_finding(Some(Finding::ProgramMissing));
+        let other_version = Problem::new(Kind::VersionDiffers, "16").with_finding(Some(Finding::OtherVersion));
+        let mut problems = vec![missing, other_version, Finding::Updating.into()];
+        let report = report_of(&problems, true);
         assert!(report.eligible && !report.last_resort);
         assert_eq!(
             (report.notices.len(), &report.obstacles),
@@ -84,18 +81,12 @@ mod tests {
         );
         assert_eq!(sentences_of(&report).1, Findings::NONE.with(Finding::ProgramMissing));
 
-        faults.push(Fault::found(Finding::FailedBefore, "it failed"));
-        let report = report_of(&faults, true);
-        assert!(!report.eligible && report.last_resort && !report.gives_up);
-        faults.push(Fault::found(Finding::AgentStopping, "it stops"));
-        let report = report_of(&faults, true);
+        problems.push(Problem::unlisted(Finding::FailedBefore, "it failed"));
+        let report = report_of(&problems, true);
+        assert!(!report.eligible && report.last_resort);
+        problems.push(Problem::unlisted(Finding::AgentStopping, "it stops"));
+        let report = report_of(&problems, true);
         assert!(report.stopping && !report.last_resort);
         assert_eq!(report.not_eligible_because, ["it failed", "it stops"]);
-
-        for (finding, pbx_failed) in [(Finding::VipFailed, false), (Finding::PbxFailed, true)] {
-            assert!(!report_of(&[finding.into()], false).gives_up);
-            let report = report_of(&[Fault::from(finding).beyond_repair(true)], false);
-            assert_eq!((report.gives_up, report.pbx_failed), (true, pbx_failed));
-        }
     }
 }

@@ -6,8 +6,8 @@ use holdfast_proto::control::{ClusterStatus, Role};
 use holdfast_system::escape::printable;
 
 use super::view::Cluster;
-use super::{Assessment, Problem, intended, network, node, planned, procedures, quorum, service};
-use crate::catalog::{Kind, Severity};
+use super::{Assessment, intended, network, node, planned, procedures, quorum, service};
+use crate::catalog::{Kind, Problem, Severity};
 
 /// Returns the verdict on the cluster and its problems.
 pub fn assess(status: &ClusterStatus) -> Assessment {
@@ -51,16 +51,16 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
 /// would copy those files to the standbys.
 fn advise_on_outdated_files(cluster: &Cluster<'_>, problems: &mut [Problem]) {
     let active_agent = cluster.active().and_then(|node| node.agent());
-    let Some(alarm) = active_agent.and_then(crate::status::software::outdated_files) else {
+    let Some(outdated) = active_agent.and_then(crate::status::software::outdated_files) else {
         return;
     };
     for problem in problems
         .iter_mut()
-        .filter(|problem| problem.id == Kind::SoftwareDiffers)
+        .filter(|problem| problem.kind == Kind::SoftwareDiffers)
     {
         problem.advice = format!(
             "The active node's files may be outdated. Follow the advice of `{}` first.",
-            alarm.id
+            outdated.id()
         );
     }
 }
@@ -71,7 +71,7 @@ fn drop_consequences(problems: &mut Vec<Problem>) {
     let causes = problems.clone();
     let is_critical = |problem: &Problem| problem.severity == Severity::Critical;
     let explains = |cause: &Problem, problem: &Problem| {
-        cause.kind().is_some_and(|kind| problem.is_any(kind.consequences()))
+        cause.kind.consequences().contains(&problem.kind)
             && (cause.node.is_none() || cause.node == problem.node)
             // Only a critical problem may hide another critical one. Otherwise the verdict would improve.
             && (is_critical(cause) || !is_critical(problem))
@@ -96,9 +96,9 @@ fn add_unready_standbys(cluster: &Cluster<'_>, links: &network::Links<'_>, probl
         let advice = "This normally ends within seconds. If it lasts, read the node's journal.";
         problems.push(
             Problem::new(Kind::NodeNotReady, summary)
-                .advice(advice)
+                .advise(advice)
                 .on(node.name)
-                .passing(),
+                .needs_action(false),
         );
     }
 }
@@ -107,6 +107,6 @@ fn add_unready_standbys(cluster: &Cluster<'_>, links: &network::Links<'_>, probl
 pub fn daemon_unreachable(error: &str) -> Assessment {
     let advice = "Run `holdfast status` on another node to see whether the cluster serves.";
     Assessment::of(vec![
-        Problem::new(Kind::DaemonUnreachable, printable(error)).advice(advice),
+        Problem::new(Kind::DaemonUnreachable, printable(error)).advise(advice),
     ])
 }

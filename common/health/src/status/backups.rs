@@ -8,11 +8,11 @@
 //! 2. After a check that has passed, the next one reads the next share. After a failure, it reads the same share again.
 //! 3. The alarm about a check ends only when a check passes, and the alarm about a prune only when a prune succeeds.
 
-use holdfast_proto::control::{Notice, Orders};
+use holdfast_proto::control::Orders;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::Kind;
+use crate::catalog::{Kind, Problem};
 use crate::status::keys::Key;
 use crate::status::{jobs, words};
 
@@ -167,7 +167,7 @@ pub fn verified_unix_ms(given: &Orders) -> Option<u64> {
 }
 
 /// Returns the alarms about the repository and the last backup. There are none if no backups are expected.
-pub fn notices(given: &Orders, now_unix_ms: u64) -> Vec<Notice> {
+pub fn problems(given: &Orders, now_unix_ms: u64) -> Vec<Problem> {
     if jobs::max_age_s(given).is_none() {
         return Vec::new();
     }
@@ -199,7 +199,7 @@ pub fn notices(given: &Orders, now_unix_ms: u64) -> Vec<Notice> {
         ),
     ];
     all.into_iter()
-        .filter_map(|(kind, start, rest)| Some(kind.notice(format!("{start} {}", rest?))))
+        .filter_map(|(kind, start, rest)| Some(Problem::new(kind, format!("{start} {}", rest?))))
         .collect()
 }
 

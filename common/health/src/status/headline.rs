@@ -1,13 +1,14 @@
 //! Builds the first line of status: the verdict, what service phones get, whether a node could take over, and the id of
 //! the worst problem.
 
-use crate::catalog::{Finding, Kind, Rule, Severity};
+use crate::catalog::{Kind, Severity};
 use crate::placement::place;
 use holdfast_proto::UnitState;
 use holdfast_proto::control::{ClusterStatus, Role, UnitStatus};
 use holdfast_system::escape::printable;
 
-use crate::status::agent_report::findings_of;
+use crate::status::agent_report::problems_of_unit;
+use crate::status::serving::{Outage, outages};
 use crate::status::view::{Cluster, Node};
 use crate::status::{Assessment, Health, words};
 
@@ -21,12 +22,16 @@ pub fn headline(status: &ClusterStatus, assessment: &Assessment) -> String {
         .first()
         .filter(|problem| problem.severity > Severity::Info);
     let state = match (assessment.health, cluster.active()) {
-        (Health::Critical, _) => describe_outage(&cluster, assessment),
+        (Health::Critical, _) => describe_outage(&cluster),
         (_, Some(active)) => describe_serving(&cluster, active),
-        _ if worst.is_some_and(|problem| problem.id == Kind::SetupWaiting) => "the cluster is being set up".to_owned(),
+        _ if worst.is_some_and(|problem| problem.kind == Kind::SetupWaiting) => {
+            "the cluster is being set up".to_owned()
+        }
         _ => "the active node does not answer status queries".to_owned(),
     };
-    let worst = worst.map(|problem| format!(" - [{}]", problem.id)).unwrap_or_default();
+    let worst = worst
+        .map(|problem| format!(" - [{}]", problem.id()))
+        .unwrap_or_default();
     printable(&format!(
         "{}: {state}{worst}",
         assessment.health.as_str().to_uppercase()
@@ -99,8 +104,8 @@ fn takeover_candidates<'a>(cluster: &Cluster<'a>) -> (Vec<&'a str>, Vec<&'a str>
             let ready: Vec<_> = crate::placement::Node::ALL.into_iter().filter(is_ready).collect();
             (names_of(cluster, &ready), names_of(cluster, &successors))
         }
-        // The facts of a newer release may not be readable, and those of a node that has only just become active name no
-        // holder yet. The standbys' own reports count instead, but only if both are there to form a quorum.
+        // The facts of a newer release may not be readable, and those of a node that has only just become active name
+        // no holder yet. The standbys' own reports count instead, but only if both are there to form a quorum.
         None if cluster.nodes.iter().all(|node| node.reachable) => {
             let ready = cluster.nodes.iter().filter(|node| node.could_take_over());
             (ready.map(|node| node.name).collect(), Vec::new())
@@ -117,7 +122,7 @@ fn names_of<'a>(cluster: &Cluster<'a>, nodes: &[crate::placement::Node]) -> Vec<
 }
 
 /// Describes what service phones get while the verdict is critical.
-fn describe_outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
+fn describe_outage(cluster: &Cluster<'_>) -> String {
     if let Some(node) = cluster.isolated() {
         return format!("{} does not serve, and reaches no other node", node.name);
     }
@@ -136,12 +141,9 @@ fn describe_outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
         return NO_SERVICE.to_owned();
     };
     let name = node.name;
-    let findings = findings_of(agent);
-    let is_overloaded = |unit: &UnitStatus| {
-        let mut problems = assessment.problems.iter();
-        problems.any(|problem| problem.id == Kind::UnitOverloaded && problem.subject == unit.name)
-    };
-    let is_vip_useless = findings.any(Rule::SilencesVip);
+    let outages = outages(cluster, node);
+    let is_overloaded =
+        |unit: &UnitStatus| problems_of_unit(agent, &unit.name).any(|problem| problem.kind == Kind::UnitOverloaded);
     // The parts with a SIP probe show whether phones get an answer. If no part has one, the critical parts stand in.
     let all_parts = || agent.units.iter().flat_map(parts);
     let has_sip_probe = all_parts().any(|part| part.has_sip_probe);
@@ -153,15 +155,15 @@ fn describe_outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
         .units
         .iter()
         .any(|unit| is_overloaded(unit) && parts(unit).any(is_needed_for_calls));
-    if is_vip_useless {
+    if outages.contains(&Outage::VipSilent) {
         NO_SERVICE.to_owned()
     } else if is_needed_unit_overloaded {
         "the PBX still has calls, but may accept no new ones".to_owned()
     } else if !all_parts().any(|part| is_needed_for_calls(part) && part.state() == UnitState::Healthy) {
         NO_SERVICE.to_owned()
-    } else if !node.status.writable {
+    } else if outages.contains(&Outage::ReadOnly) {
         format!("the PBX runs on {name}, but cannot write")
-    } else if findings.contains(Finding::GatewayUnreachable) {
+    } else if outages.contains(&Outage::OwnNetworkOnly) {
         format!("{name} serves only its own network")
     } else if has_sip_probe {
         format!("{name} answers phones, but calls may fail")

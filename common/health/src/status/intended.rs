@@ -2,11 +2,10 @@
 //!
 //! The first three are problems and count for the verdict. Each is shown with the command that ends it.
 
-use crate::catalog::{Kind, Mark};
+use crate::catalog::{Kind, Mark, Problem};
 use holdfast_proto::control::Order;
 use serde_json::{Value, json};
 
-use super::Problem;
 use super::view::Cluster;
 use crate::status::keys::Key;
 use crate::status::orders;
@@ -37,13 +36,13 @@ impl Cluster<'_> {
 
 /// Returns true if the problem is a state that an operator has set.
 pub fn is_intended(problem: &Problem) -> bool {
-    problem.has(Mark::Intended)
+    problem.kind.has(Mark::Intended)
 }
 
 pub(super) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
     let problem = |kind, order: &Order, what: &str, command: &str| {
         let advice = format!("This was set on {}. End it with `holdfast {command}`.", order.node);
-        Problem::new(kind, what).advice(advice).since(order.unix_ms)
+        Problem::new(kind, what).advise(advice).since(order.unix_ms)
     };
     let mut problems = Vec::new();
     // A stop or a drain that a procedure has given is left out, because the procedure is reported itself.

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_proto::control::{Notice, Order, Orders};
+use holdfast_proto::control::{Order, Orders};
 
-use crate::catalog::Kind;
+use crate::catalog::{Kind, Problem};
 use crate::status::keys::{Key, Pair};
 use crate::status::{orders, words};
 
@@ -49,21 +49,21 @@ pub fn unresolved_failures(given: &Orders, node: &str) -> BTreeMap<String, (Stri
     Key::all(given).filter_map(unresolved).collect()
 }
 
-/// Returns a notice for each unresolved failure on a node. If the backup cannot even start on that node, a success on
+/// Returns a problem for each unresolved failure on a node. If the backup cannot even start on that node, a success on
 /// another node does not resolve that.
-pub fn failure_notices(given: &Orders, node: &str) -> Vec<Notice> {
+pub fn failure_problems(given: &Orders, node: &str) -> Vec<Problem> {
     let mut failures = unresolved_failures(given, node);
     if let Some(order) = Key::BackupCannotStart(node).get(given)
         && let Some(why) = orders::unless_cleared(given, &order.value)
     {
         failures.insert(BACKUP.into(), (format!("it cannot start: {why}"), order.unix_ms));
     }
-    let notice = |(job, (why, since_unix_ms)): (String, _)| Notice {
-        subject: job.clone(),
-        since_unix_ms,
-        ..Kind::BackupFailed.notice(format!("the job {job} failed: {why}"))
+    let problem = |(job, (why, since)): (String, (String, u64))| {
+        Problem::new(Kind::BackupFailed, format!("the job {job} failed: {why}"))
+            .about(&job)
+            .since(since)
     };
-    failures.into_iter().map(notice).collect()
+    failures.into_iter().map(problem).collect()
 }
 
 /// Returns the age at which a backup is overdue, or `None` if no backups are expected.

@@ -1,21 +1,27 @@
 //! Builds the JSON form of status, which programs read. Keys are only ever added. A number that is not known is null.
 
 use holdfast_proto::control::{
-    ClusterStatus, Connection, Failover, Link, Notice, RecordingsStatus, Snapshot, UnitStatus,
+    ClusterStatus, Connection, Failover, Link, RecordingsStatus, Role, Snapshot, UnitStatus,
 };
 use serde_json::{Value, json};
 
-use super::Problem;
+use super::Assessment;
 use super::view::{Cluster, Node, phases};
+use crate::catalog::Problem;
+use crate::status::serving::units_are_healthy;
 use crate::status::words;
 
 /// Returns the document that `holdfast status --json` prints.
 pub fn json(status: &ClusterStatus) -> Value {
+    json_with(status, &super::assess(status))
+}
+
+/// Returns the same document for a status that has been assessed already.
+pub fn json_with(status: &ClusterStatus, assessment: &Assessment) -> Value {
     let cluster = Cluster::of(status);
-    let assessment = super::assess(status);
     json!({
         "health": assessment.health,
-        "headline": super::headline(status, &assessment),
+        "headline": super::headline(status, assessment),
         "problems": assessment.problems.iter().map(problem).collect::<Vec<_>>(),
         "cluster": status.cluster,
         "cluster_id": status.cluster_id,
@@ -60,7 +66,7 @@ pub fn json_without_daemon(error: &str) -> Value {
 /// Returns one element of `problems`.
 pub fn problem(problem: &Problem) -> Value {
     json!({
-        "id": problem.id,
+        "id": problem.id(),
         "severity": problem.severity,
         "node": problem.node,
         "subject": (!problem.subject.is_empty()).then_some(&problem.subject),
@@ -152,7 +158,7 @@ fn node(cluster: &Cluster<'_>, node: &Node<'_>) -> Value {
         "could_take_over": node.could_take_over(),
         "cannot_because": cannot_because(node),
         "software_differences": status.software_differences,
-        "notices": node.notices().map(notice).collect::<Vec<_>>(),
+        "notices": node.problems().map(|problem| notice(&problem)).collect::<Vec<_>>(),
         "links": status.links.iter().filter(|_| node.reachable).map(link).collect::<Vec<_>>(),
         "log_lines_dropped": status.log_lines_dropped,
         "last_failover": node.failover().map(|record| failover(node.name, record)),
@@ -165,6 +171,7 @@ fn node(cluster: &Cluster<'_>, node: &Node<'_>) -> Value {
     });
     let (healthy_unix_ms, has_changed) = cluster.last_healthy_run(node).unzip();
     document["commit"] = json!((!status.commit.is_empty()).then_some(&status.commit));
+    document["pbx_healthy"] = (node.role == Role::Active && agent.is_some_and(units_are_healthy)).into();
     document["pbx_last_healthy_unix_ms"] = healthy_unix_ms.into();
     document["software_changed_since"] = has_changed.flatten().into();
     document["snapshots"] = status
@@ -255,13 +262,14 @@ fn unit(unit: &UnitStatus) -> Value {
     })
 }
 
-fn notice(notice: &Notice) -> Value {
+/// Returns one element of a node's `notices`, which are the problems that it reports itself.
+fn notice(problem: &Problem) -> Value {
     json!({
-        "id": (!notice.id.is_empty()).then_some(&notice.id),
-        "what": notice.what,
-        "advice": notice.advice,
-        "since_unix_ms": (notice.since_unix_ms > 0).then_some(notice.since_unix_ms),
-        "serious": notice.serious,
+        "id": problem.id(),
+        "what": problem.summary,
+        "advice": problem.advice,
+        "since_unix_ms": (problem.since > 0).then_some(problem.since),
+        "serious": problem.needs_action,
     })
 }
 

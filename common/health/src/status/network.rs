@@ -6,9 +6,8 @@
 
 use holdfast_proto::control::Connection;
 
-use super::Problem;
 use super::view::{Cluster, Node};
-use crate::catalog::Kind;
+use crate::catalog::{Kind, Problem};
 use crate::status::words;
 
 /// A node that returns needs this long to reopen all its connections. Until then their errors mean nothing.
@@ -82,10 +81,9 @@ impl<'a> Links<'a> {
     fn failure(&self, from: &'a Node<'a>, to: &'a Node<'a>) -> Option<Failure<'a>> {
         let link = from.link(to.name)?;
         // The peers refuse a node with an obsolete store on purpose, and a problem of its own reports that.
-        let is_obsolete = from
-            .notices()
-            .chain(to.notices())
-            .any(|notice| notice.id == Kind::StoreObsolete);
+        let is_obsolete = [from, to]
+            .iter()
+            .any(|node| node.problem(Kind::StoreObsolete).is_some());
         if to.removed || is_obsolete || !self.is_up(to) || !self.has_settled(from) || !self.has_settled(to) {
             return None;
         }
@@ -196,7 +194,7 @@ impl<'a> Links<'a> {
         let advice = format!(
             "{effect} Unless the error names another cause, check the firewalls and the network between these nodes."
         );
-        let mut problem = Problem::new(kind, summary.join("; ")).advice(advice);
+        let mut problem = Problem::new(kind, summary.join("; ")).advise(advice);
         // The problem belongs to the node that all failures have in common. If two nodes qualify, it belongs to the one
         // that is not the leader.
         let is_common = |node: &&Node<'_>| failures.iter().all(|failure| failure.touches(node.name));

@@ -1,11 +1,10 @@
-//! Finds the problems of one reachable node, from the notices that it reports itself, its role and its replication.
+//! Finds the problems of one reachable node, from those that it reports itself, its role and its replication.
 
 use std::cmp::Reverse;
 
-use crate::catalog::{Kind, Mark, Severity};
-use holdfast_proto::control::{Notice, Role};
+use crate::catalog::{Kind, Mark, Problem, Severity};
+use holdfast_proto::control::Role;
 
-use super::Problem;
 use super::network::Links;
 use super::view::{Cluster, Node};
 use crate::status::words;
@@ -14,47 +13,35 @@ use crate::status::words;
 const STALLED_MS: u64 = 5_000;
 
 pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> Vec<Problem> {
-    let mut problems: Vec<Problem> = node
-        .notices()
-        .filter_map(|notice| notice_problem(node, notice))
-        .collect();
+    // Status derives some kinds from the state of all nodes, instead of taking them from one node's report.
+    let reported = node.problems().filter(|problem| !problem.kind.has(Mark::Derived));
+    let mut problems: Vec<Problem> = reported.map(|problem| attribute(problem, node.name)).collect();
     // A node that is cut off from the leader cannot catch up, and the problem about the link says why. Neither its lag
     // nor the wait after an unclean shutdown is reported in addition.
     if links.is_cut_from_leader(node.name) {
-        problems.retain(|problem| problem.id != Kind::UncleanShutdown);
-    } else if !problems.iter().any(|problem| problem.has(Mark::LeftOut)) {
+        problems.retain(|problem| problem.kind != Kind::UncleanShutdown);
+    } else if !problems.iter().any(|problem| problem.kind.has(Mark::LeftOut)) {
         problems.extend(replication_problem(cluster, links, node).map(|problem| problem.on(node.name)));
     }
     problems.extend(role_problem(cluster, node).map(|problem| problem.on(node.name)));
     problems
 }
 
-/// Converts a node's notice into a problem. Returns `None` if status derives that problem itself. The severity is at
-/// most a warning here; `service::review` raises it if the notice explains an outage.
-fn notice_problem(node: &Node<'_>, notice: &Notice) -> Option<Problem> {
-    let kind = Kind::from_id(&notice.id).unwrap_or(Kind::Unclassified);
-    if kind.has(Mark::Derived) {
-        return None;
-    }
-    let what = notice.what.trim_end_matches('.');
-    let is_about_peer = kind.has(Mark::AboutPeer) && !notice.subject.is_empty();
-    let (owner, summary, subject) = if is_about_peer {
-        (notice.subject.as_str(), what.to_owned(), "")
+/// Gives a problem that the node `reporter` has reported its node and its severity. The severity is at most a warning
+/// here; `service::review` raises it if the problem explains an outage.
+fn attribute(mut problem: Problem, reporter: &str) -> Problem {
+    let kind = problem.kind;
+    let clause = problem.summary.trim_end_matches('.');
+    if kind.has(Mark::AboutPeer) && !problem.subject.is_empty() {
+        problem.summary = clause.to_owned();
+        problem.node = Some(std::mem::take(&mut problem.subject));
     } else {
-        (node.name, format!("{}: {what}", node.name), notice.subject.as_str())
-    };
-    let is_passing = !kind.needs_action() && kind.severity() > Severity::Info;
-    let is_warning = notice.serious || is_passing || kind.has(Mark::Degrading);
-    let mut problem = Problem::new(kind, summary).advice(&notice.advice);
-    if !notice.id.is_empty() {
-        // The id may be one of a newer release.
-        problem.id.clone_from(&notice.id);
+        problem.summary = format!("{reporter}: {clause}");
+        problem.node = Some(reporter.to_owned());
     }
-    Some(Problem {
-        severity: if is_warning { Severity::Warning } else { Severity::Info },
-        needs_action: notice.serious,
-        ..problem.on(owner).about(subject).since(notice.since_unix_ms)
-    })
+    let is_passing = !kind.needs_action() && kind.severity() > Severity::Info;
+    let is_warning = problem.needs_action || is_passing || kind.has(Mark::Degrading);
+    problem.severity(if is_warning { Severity::Warning } else { Severity::Info })
 }
 
 /// Returns the problem that the node's role implies, such as a start or a switchover in progress.
@@ -71,31 +58,31 @@ fn role_problem(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Problem> {
         Role::Unspecified | Role::Starting => {
             let advice = format!("It joins the cluster automatically. If this lasts, {journal}.");
             Problem::new(Kind::NodeStarting, format!("{name} is starting and recovers its store"))
-                .advice(advice)
-                .passing()
+                .advise(advice)
+                .needs_action(false)
         }
         Role::Promoting => {
             let advice = format!("It serves in a moment. If this lasts, {journal}.");
             let summary = format!("{name} won the election and is taking over");
             Problem::new(Kind::SwitchoverInProgress, summary)
                 .severity(severity)
-                .advice(advice)
-                .passing()
+                .advise(advice)
+                .needs_action(false)
         }
         Role::Handover => {
             let advice = "Wait. The PBX is stopped gracefully and then starts on the new active node.";
             let summary = format!("{name} is handing the active role over");
             Problem::new(Kind::SwitchoverInProgress, summary)
                 .severity(severity)
-                .advice(advice)
-                .passing()
+                .advise(advice)
+                .needs_action(false)
         }
         Role::Suspended => {
-            if let Some(held) = node.notices().find(|notice| notice.id == Kind::PbxHeld) {
+            if let Some(held) = node.problem(Kind::PbxHeld) {
                 return Some(
-                    Problem::new(Kind::PbxHeld, format!("{name}: {}", held.what))
+                    Problem::new(Kind::PbxHeld, format!("{name}: {}", held.summary))
                         .severity(severity)
-                        .advice(&held.advice),
+                        .advise(held.advice),
                 );
             }
             let summary = format!("the lease of {name} has expired: it has released the VIP, and requests wait");
@@ -104,13 +91,12 @@ fn role_problem(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Problem> {
         Role::Lost => {
             let summary = format!("{name} has lost the active role and is killing its PBX");
             let advice = format!("It becomes a standby within seconds. If it does not, reboot {name}.");
-            Problem::new(Kind::RoleLost, summary).advice(advice)
+            Problem::new(Kind::RoleLost, summary).advise(advice)
         }
-        // If the node has its own notice about the halt, that one stays instead, because it comes first and gives the
-        // reason.
+        // If the node reports the halt itself, that one stays instead, because it comes first and gives the reason.
         Role::Halted => {
             let advice = format!("For the reason, {journal}. Fix it, then restart holdfast there.");
-            Problem::new(Kind::NodeHalted, format!("{name} has halted to protect its data")).advice(advice)
+            Problem::new(Kind::NodeHalted, format!("{name} has halted to protect its data")).advise(advice)
         }
         Role::Candidate | Role::Standby | Role::CatchingUp | Role::Active | Role::Down => return None,
     })
@@ -137,16 +123,16 @@ fn replication_problem(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>
              it with `ping -M do -s 1472 {}` on {leader}. Also check the firewalls and the disk of {name}.",
             node.address
         );
-        return Some(Problem::new(Kind::ReplicationStalled, summary).advice(advice));
+        return Some(Problem::new(Kind::ReplicationStalled, summary).advise(advice));
     }
     match node.role {
         Role::Candidate if cluster.active().is_some() => {
             let summary = format!("{name} does not follow the leader {}", leader.name);
             let advice = format!("If this lasts, check the network and read `journalctl -u holdfast` on {name}.");
-            Some(Problem::new(Kind::NoLeader, summary).advice(advice))
+            Some(Problem::new(Kind::NoLeader, summary).advise(advice))
         }
         // After an unclean shutdown (`forgetful`), a node counts as catching up even if it lacks nothing. It has its
-        // own notice about that.
+        // own problem about that.
         Role::CatchingUp if status.forgetful && status.lag_bytes == 0 => None,
         Role::CatchingUp => Some(lag_problem(cluster, node)),
         _ => None,
@@ -173,23 +159,25 @@ fn lag_problem(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {
         );
         let advice =
             format!("{name} cannot keep up with the writes. Check its disk (`iostat -x 1`) and its network. {risk}");
-        return Problem::new(Kind::ReplicationLag, summary).advice(advice);
+        return Problem::new(Kind::ReplicationLag, summary).advise(advice);
     }
     let summary = match status.lag_left_ms {
         0 => format!("{behind}{resync}"),
         ms => format!("{behind}, about {} left{resync}", words::seconds(ms)),
     };
     let advice = format!("It catches up automatically. If the lag grows, check its disk and its network. {risk}");
-    Problem::new(Kind::ReplicationLag, summary).advice(advice).passing()
+    Problem::new(Kind::ReplicationLag, summary)
+        .advise(advice)
+        .needs_action(false)
 }
 
 /// Keeps one problem where several nodes report the same cause.
 pub(super) fn merge_shared_causes(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
     let active = cluster.active().map(|active| active.name);
-    for id in [Kind::ConfigDiffers, Kind::MembershipDiffers] {
+    for kind in [Kind::ConfigDiffers, Kind::MembershipDiffers] {
         // Each node names the peers that differ from it, so the node that differs from both others is named most often.
         // Only the problem about that node stays. In a tie, a standby is blamed instead of the active node.
-        let is_report = |problem: &Problem| problem.id == id;
+        let is_report = |problem: &Problem| problem.kind == kind;
         let times_named = |node: &Node<'_>| {
             problems
                 .iter()
@@ -208,12 +196,12 @@ pub(super) fn merge_shared_causes(cluster: &Cluster<'_>, problems: &mut Vec<Prob
     if let Some(active) = active
         && problems
             .iter()
-            .any(|problem| problem.id == Kind::DiskFull && problem.is_on(active))
+            .any(|problem| problem.kind == Kind::DiskFull && problem.is_on(active))
     {
-        problems.retain(|problem| problem.id != Kind::DiskFull || problem.is_on(active));
+        problems.retain(|problem| problem.kind != Kind::DiskFull || problem.is_on(active));
     }
     // All nodes that were elected after one crash report it. A second report adds something only if it names other
     // files.
     let mut seen_advice = std::collections::HashSet::new();
-    problems.retain(|problem| problem.id != Kind::UnsyncedWritesLost || seen_advice.insert(problem.advice.clone()));
+    problems.retain(|problem| problem.kind != Kind::UnsyncedWritesLost || seen_advice.insert(problem.advice.clone()));
 }

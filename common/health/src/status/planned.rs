@@ -6,9 +6,8 @@
 //! A planned problem still counts for the verdict, but needs no action. Its event has the severity `info` for the first
 //! hour. No problem counts as planned by a procedure that has failed, or whose node has stopped answering.
 
-use crate::catalog::{Kind, Mark};
+use crate::catalog::{Kind, Mark, Problem};
 
-use crate::status::Problem;
 use crate::status::keys::Key;
 use crate::status::view::Cluster;
 
@@ -39,7 +38,7 @@ pub(crate) fn review(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
                 progress.is_down || keys.any(|key| matches!(key, Key::Drain(node) if problem.is_on(node)))
             };
             problems.retain(|problem| {
-                !(problem.has(Mark::OfChange) || (problem.has(Mark::OfCutOver) && awaits_restart(problem)))
+                !(problem.kind.has(Mark::OfChange) || (problem.kind.has(Mark::OfCutOver) && awaits_restart(problem)))
             });
         }
         running.push(PlannedWork {
@@ -64,7 +63,7 @@ pub(crate) fn review(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
         }
     }
     for problem in problems {
-        if problem.id == Kind::ProcedureRunning {
+        if problem.kind == Kind::ProcedureRunning {
             problem.is_planned = true;
         } else if let Some(work) = running.iter().find(|work| work.causes(cluster, problem)) {
             work.mark_as_planned(problem);
@@ -78,16 +77,16 @@ impl PlannedWork<'_> {
         // The standbys notice the isolation too, until one of them leads.
         let is_affected =
             |isolated: &str| problem.is_on(isolated) || cluster.leader().is_none_or(|leader| leader.name == isolated);
-        (problem.has(Mark::Absence) && self.absent.iter().any(|node| problem.is_on(node)))
-            || (problem.has(Mark::Takeover) && self.interrupts)
-            || (problem.has(Mark::Isolation) && self.isolated.is_some_and(is_affected))
+        (problem.kind.has(Mark::Absence) && self.absent.iter().any(|node| problem.is_on(node)))
+            || (problem.kind.has(Mark::Takeover) && self.interrupts)
+            || (problem.kind.has(Mark::Isolation) && self.isolated.is_some_and(is_affected))
     }
 
     /// Marks the problem as planned, and replaces its advice.
     fn mark_as_planned(&self, problem: &mut Problem) {
         // The isolated node cannot distinguish a drill from disks that do not answer, so its own summary would blame
         // those.
-        if let Some(node) = self.isolated.filter(|_| problem.id == Kind::PbxHeld) {
+        if let Some(node) = self.isolated.filter(|_| problem.kind == Kind::PbxHeld) {
             problem.summary = format!("{node} is cut off by a drill, so its writes wait");
         }
         problem.advice = format!("`holdfast {}` causes this on purpose. Wait.", self.command);

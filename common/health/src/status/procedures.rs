@@ -8,8 +8,7 @@ use holdfast_proto::control::Orders;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::catalog::{Kind, Severity};
-use crate::status::Problem;
+use crate::catalog::{Kind, Problem, Severity};
 use crate::status::keys::Key;
 use crate::status::view::{Cluster, Node};
 
@@ -115,7 +114,7 @@ impl<'a> Cluster<'a> {
 
     /// Returns true if the active node reports an unfinished restore, which keeps the PBX stopped.
     pub fn is_restoring(&self) -> bool {
-        (self.active()).is_some_and(|node| node.notices().any(|notice| notice.id == Kind::RestoreUnfinished))
+        (self.active()).is_some_and(|node| node.problem(Kind::RestoreUnfinished).is_some())
     }
 
     /// Returns true if an order or a restore keeps the PBX stopped. The order or the procedure is then reported as a
@@ -158,16 +157,16 @@ fn procedure_problem(cluster: &Cluster<'_>, node: &Node<'_>, progress: &Progress
     };
     let problem = match &progress.failure {
         _ if cluster.is_lost(node) => {
-            unfinished("that node does not answer").advice(format!("It goes on when {name} is back."))
+            unfinished("that node does not answer").advise(format!("It goes on when {name} is back."))
         }
-        Some(why) => unfinished(why).advice(format!(
+        Some(why) => unfinished(why).advise(format!(
             "Fix the cause. {name} keeps trying, and `holdfast procedure continue` there tries now.{abort}"
         )),
         None => Problem::new(
             Kind::ProcedureRunning,
             format!("`holdfast {command}` on {name} is {position}"),
         )
-        .advice(format!(
+        .advise(format!(
             "Wait. `holdfast procedure continue` on {name} follows it.{abort}"
         )),
     };

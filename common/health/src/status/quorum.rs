@@ -2,10 +2,9 @@
 
 use holdfast_proto::control::Role;
 
-use super::Problem;
 use super::network::Links;
 use super::view::{Cluster, Node};
-use crate::catalog::Kind;
+use crate::catalog::{Kind, Problem};
 use crate::status::words;
 
 pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>) -> Vec<Problem> {
@@ -49,11 +48,10 @@ fn setup_waiting(cluster: &Cluster<'_>, down: &[&Node<'_>]) -> Option<Problem> {
 /// Reports that the node that was asked reaches no second node, or that it was replaced, if that is the reason.
 fn no_quorum(cluster: &Cluster<'_>, down: &[&Node<'_>]) -> Problem {
     let asked = &cluster.status.asked;
-    let mut notices = cluster.asked().into_iter().flat_map(Node::notices);
-    if let Some(notice) = notices.find(|notice| notice.id == Kind::NodeReplaced) {
-        return Problem::new(Kind::NodeReplaced, &notice.what)
+    if let Some(replaced) = cluster.asked().and_then(|node| node.problem(Kind::NodeReplaced)) {
+        return Problem::new(Kind::NodeReplaced, replaced.summary)
             .on(asked)
-            .since(notice.since_unix_ms);
+            .since(replaced.since);
     }
     let names: Vec<&str> = down.iter().map(|node| node.name).collect();
     let summary = format!("{asked} has no quorum: it cannot reach {}", words::list(&names));
@@ -65,7 +63,7 @@ fn no_quorum(cluster: &Cluster<'_>, down: &[&Node<'_>]) -> Problem {
     }
     let since = down.iter().map(|node| node.last_heard_unix_ms).max().unwrap_or(0);
     Problem::new(Kind::NoQuorum, summary)
-        .advice(advice)
+        .advise(advice)
         .on(asked)
         .since(since)
 }
@@ -75,9 +73,9 @@ fn removed_node(node: &Node<'_>) -> Problem {
     let summary = format!("{name} was removed from the cluster, so both remaining nodes are required");
     let advice = format!("Add a machine in its place with `holdfast node replace {name} --ca DIR`.");
     Problem::new(Kind::NodeRemoved, summary)
-        .advice(advice)
+        .advise(advice)
         .on(name)
-        .passing()
+        .needs_action(false)
 }
 
 fn unreachable(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {
@@ -94,7 +92,7 @@ fn unreachable(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {
         advice += " Meanwhile, do not stop either of the other nodes.";
     }
     Problem::new(Kind::NodeUnreachable, format!("{name} is unreachable ({history})"))
-        .advice(advice)
+        .advise(advice)
         .on(name)
         .since(node.last_heard_unix_ms)
 }
@@ -116,14 +114,14 @@ fn no_active_node(cluster: &Cluster<'_>, links: &Links<'_>) -> Option<Problem> {
             "Start the third node if its store still exists. Otherwise {source} becomes active after the resync, unless \
              {target} has a new disk: then follow \"Two nodes are lost\" in docs/troubleshooting.md."
         );
-        Problem::new(Kind::SingleReplica, summary).advice(advice)
+        Problem::new(Kind::SingleReplica, summary).advise(advice)
     } else if let Some((last, others)) = cluster.last_with_data() {
         let summary = format!("only {last} has the data: the stores of {others} are empty or partly resynced");
         let advice = format!(
             "No node becomes active until two have the data. Bring one of the old stores back if you can. Otherwise follow \
              \"Two nodes are lost\" in docs/troubleshooting.md, on {last}."
         );
-        Problem::new(Kind::SingleReplica, summary).advice(advice)
+        Problem::new(Kind::SingleReplica, summary).advise(advice)
     } else {
         Problem::new(Kind::NoActiveNode, "no node is active")
     })
@@ -162,13 +160,13 @@ fn conflicting_claims(cluster: &Cluster<'_>) -> Vec<Problem> {
             }
             false => format!("{ASK_AGAIN} disconnect the node with the lower term."),
         };
-        problems.push(Problem::new(Kind::MultipleActive, summary).advice(advice));
+        problems.push(Problem::new(Kind::MultipleActive, summary).advise(advice));
     }
     let holders: Vec<&str> = current.filter(|node| node.holds_vip()).map(|node| node.name).collect();
     if holders.len() > 1 {
         let summary = format!("{} each report that they hold the VIP", words::list(&holders));
         let advice = format!("{ASK_AGAIN} stop vip-agent on the node that is not active.");
-        problems.push(Problem::new(Kind::VipDuplicate, summary).advice(advice));
+        problems.push(Problem::new(Kind::VipDuplicate, summary).advise(advice));
     }
     problems
 }

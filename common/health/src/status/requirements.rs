@@ -4,16 +4,16 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use holdfast_proto::control::{Account, Listener, Notice};
+use holdfast_proto::control::{Account, Listener};
 
-use crate::catalog::Kind;
+use crate::catalog::{Kind, Problem};
 
 /// One node's own IP address, and the sockets that listen on that node.
 #[derive(Clone, Copy)]
 pub struct Ports<'a>(pub IpAddr, pub &'a [Listener]);
 
 /// Reports each port of the PBX that another program has on the standby.
-pub fn taken_ports(standby: Ports<'_>, active: Ports<'_>) -> Vec<Notice> {
+pub fn taken_ports(standby: Ports<'_>, active: Ports<'_>) -> Vec<Problem> {
     let Ports(standby_address, standby_listeners) = standby;
     let Ports(active_address, active_listeners) = active;
     // If the PBX binds to the active node's own address, it would bind to the standby's own address there.
@@ -45,31 +45,34 @@ pub fn taken_ports(standby: Ports<'_>, active: Ports<'_>) -> Vec<Notice> {
         })
         .map(|listener| format!("{} port {}", if listener.udp { "UDP" } else { "TCP" }, listener.port))
         .collect();
-    let notice = |port: String| Notice {
-        subject: port.clone(),
-        ..Kind::PortInUse.notice(format!("another program uses {port}, on which the PBX listens"))
+    let problem = |port: String| {
+        Problem::new(
+            Kind::PortInUse,
+            format!("another program uses {port}, on which the PBX listens"),
+        )
+        .about(&port)
     };
-    ports.into_iter().map(notice).collect()
+    ports.into_iter().map(problem).collect()
 }
 
 /// Reports a user or group of the active node that is missing on the standby or has another id there. `here` is the id
 /// that the account's name has on the standby, and `active` is the active node's name.
-pub fn differing_account(Account { group, id, name }: &Account, here: Option<u32>, active: &str) -> Option<Notice> {
+pub fn differing_account(Account { group, id, name }: &Account, here: Option<u32>, active: &str) -> Option<Problem> {
     let (kind, label) = if *group { ("group", "gid") } else { ("user", "uid") };
     let (difference, verb) = match here {
         Some(here) if here == *id => return None,
         Some(here) => (format!("has {label} {here} here"), "mod"),
         None => ("does not exist here".to_owned(), "add"),
     };
-    Some(Notice {
-        subject: format!("{kind} {name}"),
-        advice: format!(
-            "Run `{kind}{verb} --{label} {id} {name}` on that standby, where that id must be free. If the PBX does not use this {kind}, give its files on the mount another owner."
-        ),
-        ..Kind::AccountDiffers.notice(format!(
-            "the {kind} {name} owns data with {label} {id} on {active}, but {difference}"
-        ))
-    })
+    let summary = format!("the {kind} {name} owns data with {label} {id} on {active}, but {difference}");
+    let advice = format!(
+        "Run `{kind}{verb} --{label} {id} {name}` on that standby, where that id must be free. If the PBX does not use this {kind}, give its files on the mount another owner."
+    );
+    Some(
+        Problem::new(Kind::AccountDiffers, summary)
+            .about(&format!("{kind} {name}"))
+            .advise(advice),
+    )
 }
 
 #[cfg(test)]

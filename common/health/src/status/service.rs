@@ -1,16 +1,17 @@
 //! Checks that a node does what its role requires: the mount, the VIP and the units, which are the parts of the PBX.
 //!
-//! A node's own notices arrive here as problems that are at most warnings. If a notice names the cause of an outage, it
-//! is *escalated* to critical, and no second problem is added for the same outage.
+//! `serving` says whether the node serves, and this module gives each outage a problem. The problems that the node has
+//! reported arrive here as warnings at most. If one names the cause of an outage, it is *escalated* to critical, and no
+//! second problem is added for the same outage.
 
-use crate::catalog::{Finding, Findings, Kind, Mark, Severity, Topic};
+use crate::catalog::{Finding, Findings, Kind, Mark, Problem, Severity, Topic};
 use holdfast_proto::UnitState;
-use holdfast_proto::control::{AgentReport, Notice, Role, UnitStatus};
+use holdfast_proto::control::{AgentReport, Role, UnitStatus};
 
-use super::Problem;
 use super::view::{Cluster, Node};
 use crate::status::agent_report::findings_of;
 use crate::status::keys::Key;
+use crate::status::serving::{Outage, outages};
 
 /// Escalates the node's `problems` that explain an outage, and adds problems for what none of them explains.
 pub(super) fn review(cluster: &Cluster<'_>, node: &Node<'_>, problems: &mut Vec<Problem>) {
@@ -20,6 +21,7 @@ pub(super) fn review(cluster: &Cluster<'_>, node: &Node<'_>, problems: &mut Vec<
         node,
         problems,
         is_active,
+        outages: outages(cluster, node),
     };
     // Check in the order in which things depend on each other: the mount, the VIP, the units. A later check leaves out
     // what an outage that was already found explains.
@@ -32,7 +34,7 @@ pub(super) fn review(cluster: &Cluster<'_>, node: &Node<'_>, problems: &mut Vec<
         }
         Some(agent) => review.standby_agent(agent),
         // A node has no use for its agent during a resync.
-        None if cluster.status.needs_agent && node.status.copy.is_none() => review.missing_agent(),
+        None if review.outages.contains(&Outage::NoAgent) && node.status.copy.is_none() => review.missing_agent(),
         None => {}
     }
 }
@@ -43,9 +45,9 @@ pub(super) fn has_failed_there_too(cluster: &Cluster<'_>, node: &Node<'_>) -> bo
     let (Some(active), Some(agent)) = (cluster.active(), node.agent()) else {
         return false;
     };
-    let is_that_unit = |notice: &Notice| notice.id == Kind::UnitFailed && notice.subject == agent.failed_unit;
+    let is_that_unit = |problem: Problem| is_about(&problem, Kind::UnitFailed, &agent.failed_unit);
     let is_only_reason = findings_of(agent) == Findings::NONE.with(Finding::FailedBefore);
-    node.reachable && is_only_reason && active.notices().any(is_that_unit)
+    node.reachable && is_only_reason && active.problems().any(is_that_unit)
 }
 
 /// The check of one node, with the problems that were found for it so far.
@@ -54,6 +56,7 @@ struct Review<'a> {
     node: &'a Node<'a>,
     problems: &'a mut Vec<Problem>,
     is_active: bool,
+    outages: Vec<Outage>,
 }
 
 impl Review<'_> {
@@ -92,8 +95,8 @@ impl Review<'_> {
     fn mount(&mut self) {
         let (name, status) = (self.node.name, &self.node.status);
         let is_missing = !status.mounted && matches!(self.node.role, Role::Active | Role::Standby | Role::CatchingUp);
-        let is_failing = is_missing || (self.is_active && !status.writable);
-        if !is_failing || self.escalate(self.severity(), |problem| problem.id == Kind::MountFailed) {
+        let is_failing = is_missing || (self.is_active && self.outages.contains(&Outage::ReadOnly));
+        if !is_failing || self.escalate(self.severity(), |problem| problem.kind == Kind::MountFailed) {
             return;
         }
         let summary = if is_missing {
@@ -105,7 +108,7 @@ impl Review<'_> {
         self.add(
             Problem::new(Kind::MountFailed, summary)
                 .severity(self.severity())
-                .advice(advice),
+                .advise(advice),
         );
     }
 
@@ -120,12 +123,14 @@ impl Review<'_> {
         };
         let summary = format!("vip-agent is not connected on {name}, so {effect}");
         let advice = format!("Run `systemctl start vip-agent` on {name}. If that fails, read its journal.");
-        let notice = self.node.notices().find(|notice| notice.id == Kind::AgentDisconnected);
-        let since = notice.map_or(0, |notice| notice.since_unix_ms);
+        let since = self
+            .node
+            .problem(Kind::AgentDisconnected)
+            .map_or(0, |reported| reported.since);
         self.add(
             Problem::new(Kind::AgentDisconnected, summary)
                 .severity(self.severity())
-                .advice(advice)
+                .advise(advice)
                 .since(since),
         );
     }
@@ -133,21 +138,18 @@ impl Review<'_> {
     /// Reports an active node that phones cannot reach through the VIP.
     fn vip(&mut self, agent: &AgentReport) {
         let vip = &self.cluster.status.vip;
-        let names_cause =
-            |problem: &Problem| problem.concerns(Topic::Vip) && !problem.has(Mark::NoVipOutage) && problem.needs_action;
-        self.escalate(Severity::Critical, |problem| problem.id == Kind::VipLinkDown);
-        // If the agent gives up although no unit has failed, the VIP is what does not work. During maintenance the
-        // agent does not give up for a failed network check, and only its findings show that fault.
-        let is_cut_off = has_found(agent, Finding::VipFailed) || has_found(agent, Finding::GatewayUnreachable);
-        let is_vip_useless = !agent.vip_held || is_cut_off || (agent.gives_up && !agent.pbx_failed);
-        if vip.is_empty() || !is_vip_useless || self.has_outage() {
+        let names_cause = |problem: &Problem| {
+            problem.kind.topic() == Topic::Vip && !problem.kind.has(Mark::NoVipOutage) && problem.needs_action
+        };
+        self.escalate(Severity::Critical, |problem| problem.kind == Kind::VipLinkDown);
+        if vip.is_empty() || !self.outages.iter().any(|outage| outage.is_of_vip()) || self.has_outage() {
             return;
         }
-        // A notice that names the cause is better than the general problem below.
+        // A reported problem that names the cause is better than the general problem below.
         if self.escalate(Severity::Critical, names_cause) {
             return;
         }
-        if !agent.vip_held {
+        if self.outages.contains(&Outage::VipNotHeld) {
             let summary = format!("{} is active but does not hold the VIP {vip}", self.node.name);
             let reasons = agent.not_eligible_because.join("; ");
             let state = if reasons.is_empty() { &agent.phase } else { &reasons };
@@ -155,13 +157,12 @@ impl Review<'_> {
                 "vip-agent reports: {state}. If this lasts, read {}.",
                 self.journal("vip-agent")
             );
-            self.add(Problem::new(Kind::VipNotHeld, summary).advice(advice));
+            self.add(Problem::new(Kind::VipNotHeld, summary).advise(advice));
         }
     }
 
     /// Reports a unit of the active node that is not healthy, unless that is intended or already explained.
     fn unit(&mut self, agent: &AgentReport, unit: &UnitStatus) {
-        let has_notice = |id: Kind| move |problem: &Problem| problem.id == id && problem.subject == unit.name;
         self.advise_on_upgrade(agent, unit);
         let is_stopped_by_order = self.cluster.is_stopped_on_purpose();
         if unit.state() == UnitState::Healthy || (is_stopped_by_order && is_down_or_stopping(unit)) {
@@ -172,23 +173,17 @@ impl Review<'_> {
         } else {
             Severity::Critical
         };
-        // Look for a notice that explains the unit's state. A probe that was refused does not show that the service is
-        // down, so its notice stays a warning.
-        if unit.state() == UnitState::Unhealthy && self.problems.iter().any(has_notice(Kind::UnitProbeRefused)) {
-            return;
-        }
-        if Kind::with(Mark::ExplainsUnit).any(|id| self.escalate(severity, has_notice(id))) {
-            return;
-        }
-        if self.escalate(severity, has_notice(Kind::UnitFailed)) {
-            self.problems
-                .retain(|problem| !has_notice(Kind::UnitRestarted)(problem));
-            return;
-        }
-        if unit.state() == UnitState::Unhealthy && self.problems.iter().any(has_notice(Kind::UnitStateUnknown)) {
-            return;
-        }
-        if unit.state() == UnitState::Unhealthy && self.escalate(severity, has_notice(Kind::UnitProbeSuspect)) {
+        if let Some(cause) = self.cause_of(unit) {
+            // A probe that was refused, or a state that cannot be read, does not show that the service is down.
+            let is_doubtful = unit.state() == UnitState::Unhealthy
+                && matches!(cause, Kind::UnitProbeRefused | Kind::UnitStateUnknown);
+            if !is_doubtful {
+                self.escalate(severity, |problem| is_about(problem, cause, &unit.name));
+            }
+            if cause == Kind::UnitFailed {
+                self.problems
+                    .retain(|problem| !is_about(problem, Kind::UnitRestarted, &unit.name));
+            }
             return;
         }
         let is_in_transition = matches!(
@@ -204,35 +199,44 @@ impl Review<'_> {
         if !is_broken && (is_waiting || self.has_outage()) {
             return;
         }
-        let id = match unit.state() {
+        let kind = match unit.state() {
             UnitState::Failed => Kind::UnitFailed,
             UnitState::Unhealthy => Kind::UnitUnhealthy,
             _ => Kind::UnitNotRunning,
         };
-        let summary = self.describe(unit);
-        let journal = self.journal("vip-agent");
-        let problem = if self.cluster.in_force(Key::Maintenance).is_some() {
-            Problem::new(id, summary)
-                .severity(severity)
-                .advice("Maintenance is on, so Holdfast does nothing about it.")
-                .passing()
+        let problem = Problem::new(kind, self.describe(unit))
+            .severity(severity)
+            .about(&unit.name);
+        self.add(if self.cluster.in_force(Key::Maintenance).is_some() {
+            problem
+                .advise("Maintenance is on, so Holdfast does nothing about it.")
+                .needs_action(false)
         } else if is_in_transition {
-            Problem::new(id, summary)
-                .severity(severity)
-                .advice("Wait. Holdfast steps in if this takes too long.")
-                .passing()
+            problem
+                .advise("Wait. Holdfast steps in if this takes too long.")
+                .needs_action(false)
         } else {
-            Problem::new(id, summary)
-                .severity(severity)
-                .advice(format!("Read the unit's own log and {journal}."))
-        };
-        self.add(problem.about(&unit.name));
+            problem.advise(format!("Read the unit's own log and {}.", self.journal("vip-agent")))
+        });
+    }
+
+    /// Returns the kind of the reported problem that best explains why the unit is not healthy.
+    fn cause_of(&self, unit: &UnitStatus) -> Option<Kind> {
+        let mut causes: Vec<Kind> = Kind::with(Mark::ExplainsUnit).chain([Kind::UnitFailed]).collect();
+        if unit.state() == UnitState::Unhealthy {
+            causes.insert(0, Kind::UnitProbeRefused);
+            causes.extend([Kind::UnitStateUnknown, Kind::UnitProbeSuspect]);
+        }
+        causes.into_iter().find(|cause| {
+            self.problems
+                .iter()
+                .any(|problem| is_about(problem, *cause, &unit.name))
+        })
     }
 
     /// Replaces the advice about a unit's unfinished upgrade with one that names the command for each possible version.
     fn advise_on_upgrade(&mut self, agent: &AgentReport, unit: &UnitStatus) {
-        let is_unfinished =
-            |problem: &&mut Problem| problem.id == Kind::UpgradeUnfinished && problem.subject == unit.name;
+        let is_unfinished = |problem: &&mut Problem| is_about(problem, Kind::UpgradeUnfinished, &unit.name);
         let versions = agent.versions.iter().filter(|version| version.unit == unit.name);
         let commands: Vec<String> = versions
             .map(|version| format!("`holdfast pbx accept {}` for {}", version.name, version.description))
@@ -272,7 +276,7 @@ impl Review<'_> {
         self.add(
             Problem::new(Kind::NodeNotReady, summary)
                 .severity(severity)
-                .advice(advice),
+                .advise(advice),
         );
     }
 
@@ -294,18 +298,18 @@ impl Review<'_> {
         }
         // A node with priority 0 never runs the PBX, so it need not be able to.
         if self.node.never_serves() {
-            return self.problems.retain(|problem| !problem.has(Mark::OfServer));
+            return self.problems.retain(|problem| !problem.kind.has(Mark::OfServer));
         }
         if agent.eligible || self.problems.iter().any(is_agent_alarm) || has_failed_there_too(self.cluster, self.node) {
             return;
         }
         let summary = format!("{name} may not become active: {}", reasons(agent));
-        let advice = if has_found(agent, Finding::FailedBefore) {
+        let advice = if findings_of(agent).contains(Finding::FailedBefore) {
             "It still replicates and votes. Fix the cause, then run `holdfast clear`."
         } else {
             "It still replicates and votes. It is ready again when the cause is fixed."
         };
-        self.add(Problem::new(Kind::NodeNotReady, summary).advice(advice));
+        self.add(Problem::new(Kind::NodeNotReady, summary).advise(advice));
     }
 }
 
@@ -317,15 +321,16 @@ fn is_down_or_stopping(unit: &UnitStatus) -> bool {
     )
 }
 
-fn has_found(agent: &AgentReport, finding: Finding) -> bool {
-    findings_of(agent).contains(finding)
+/// Returns true if the problem has this kind and concerns the unit with this name.
+fn is_about(problem: &Problem, kind: Kind, unit: &str) -> bool {
+    problem.kind == kind && problem.subject == unit
 }
 
 /// Returns true if the problem could be the reason why the agent calls its node unfit to serve.
 fn is_agent_alarm(problem: &Problem) -> bool {
     problem.needs_action
-        && !problem.has(Mark::NoObjection)
-        && (problem.concerns(Topic::Vip) || problem.concerns(Topic::Pbx))
+        && !problem.kind.has(Mark::NoObjection)
+        && matches!(problem.kind.topic(), Topic::Vip | Topic::Pbx)
 }
 
 fn reasons(agent: &AgentReport) -> String {

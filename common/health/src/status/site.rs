@@ -1,16 +1,16 @@
 //! Reports a PBX that has been in the cluster for a day without backups or without alerts. The operator ends each
 //! problem by setting that up, or by declining it.
 
-use holdfast_proto::control::{Notice, Orders};
+use holdfast_proto::control::Orders;
 
-use crate::catalog::Kind;
+use crate::catalog::{Kind, Problem};
 use crate::status::jobs;
 use crate::status::keys::Key;
 
 const GRACE_MS: u64 = 24 * 3_600_000;
 
-/// Returns the alarms. `sends_alerts` is true if the configuration has a receiver.
-pub fn notices(given: &Orders, sends_alerts: bool, now_unix_ms: u64) -> Vec<Notice> {
+/// Returns the problems. `sends_alerts` is true if the configuration has a receiver.
+pub fn problems(given: &Orders, sends_alerts: bool, now_unix_ms: u64) -> Vec<Problem> {
     let since = Key::HasPbx.in_force(given);
     if since.is_none_or(|order| now_unix_ms.saturating_sub(order.unix_ms) < GRACE_MS) {
         return Vec::new();
@@ -18,21 +18,16 @@ pub fn notices(given: &Orders, sends_alerts: bool, now_unix_ms: u64) -> Vec<Noti
     let mut found = Vec::new();
     // `holdfast backup expect never` counts as a setup.
     if Key::BackupsSetUp.in_force(given).is_none() && jobs::last_success(given, jobs::BACKUP).is_none() {
-        found.push(Notice {
-            advice:
-                "Run `holdfast backup setup`. If you back up a snapshot yourself, or want no backups, run `holdfast \
-                     backup expect never`."
-                    .to_owned(),
-            ..Kind::BackupOverdue.notice("no backups are set up, and a server's own backup may lack the PBX")
-        });
+        let summary = "no backups are set up, and a server's own backup may lack the PBX";
+        let advice = "Run `holdfast backup setup`. If you back up a snapshot yourself, or want no backups, run `holdfast \
+                      backup expect never`.";
+        found.push(Problem::new(Kind::BackupOverdue, summary).advise(advice));
     }
     if !sends_alerts && Key::NoAlerts.in_force(given).is_none() {
-        found.push(Notice {
-            advice: "Set a receiver in [alerts]; see docs/monitoring.md. If another system watches the cluster, run \
-                     `holdfast alerts decline`."
-                .to_owned(),
-            ..Kind::AlertFailed.notice("no alerts are set up, so nobody learns of a failure")
-        });
+        let summary = "no alerts are set up, so nobody learns of a failure";
+        let advice = "Set a receiver in [alerts]; see docs/monitoring.md. If another system watches the cluster, run \
+                      `holdfast alerts decline`.";
+        found.push(Problem::new(Kind::AlertFailed, summary).advise(advice));
     }
     found
 }
@@ -54,8 +49,8 @@ mod tests {
                 };
                 given.by_key.insert(key.to_string(), order);
             }
-            let found = notices(&given, sends_alerts, now_unix_ms);
-            Vec::from_iter(found.into_iter().map(|notice| notice.id)).join(" ")
+            let found = problems(&given, sends_alerts, now_unix_ms);
+            Vec::from_iter(found.iter().map(Problem::id)).join(" ")
         };
         assert_eq!(ids(&[], false, GRACE_MS), "");
         assert_eq!(ids(&[Key::HasPbx], false, GRACE_MS - 1), "");

@@ -1,8 +1,9 @@
 //! Compares the images and files that a standby would start with those of the active node.
 
-use holdfast_proto::control::{AgentReport, NodeStatus, Notice, Software};
+use holdfast_proto::control::{AgentReport, NodeStatus, Software};
 
-use crate::catalog::Kind;
+use crate::catalog::{Kind, Problem};
+use crate::status::agent_report::problems_of;
 
 /// The digest that vip-agent reports for an image or a file that does not exist.
 const MISSING: &str = "missing";
@@ -16,20 +17,20 @@ pub fn missing_required(status: &NodeStatus) -> Option<&Software> {
         .find(|item| item.required && item.digest == MISSING)
 }
 
-/// Returns the active node's alarm about Compose files that are, or may be, older than the data. Such files must not be
-/// copied over those of other nodes.
-pub fn outdated_files(active: &AgentReport) -> Option<&Notice> {
-    active.notices.iter().find(|notice| {
+/// Returns the active node's problem about Compose files that are, or may be, older than the data. Such files must not
+/// be copied over those of other nodes.
+pub fn outdated_files(active: &AgentReport) -> Option<Problem> {
+    problems_of(active).find(|problem| {
         let is_compose = active
             .software
             .iter()
-            .any(|item| item.key.starts_with(&format!("{}/image/", notice.subject)));
-        (notice.id == Kind::VersionDiffers || notice.id == Kind::UpgradeUnfinished)
+            .any(|item| item.key.starts_with(&format!("{}/image/", problem.subject)));
+        matches!(problem.kind, Kind::VersionDiffers | Kind::UpgradeUnfinished)
             && is_compose
             && !active
                 .versions
                 .iter()
-                .any(|version| version.unit == notice.subject && version.is_edit)
+                .any(|version| version.unit == problem.subject && version.is_edit)
     })
 }
 

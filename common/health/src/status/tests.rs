@@ -8,8 +8,10 @@ use holdfast_proto::control::{
     UnitStatus,
 };
 
-use super::{Health, Problem, assess, correct_readiness, headline};
-use crate::catalog::{Finding, Findings, Kind};
+use super::{Health, assess, correct_readiness, headline};
+use crate::catalog::{Finding, Findings, Kind, Problem};
+use crate::status::serving::{Outage, outages};
+use crate::status::view::Cluster;
 
 const NOW: u64 = 1_700_000_000_000;
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -67,6 +69,12 @@ impl Scene {
         });
     }
 
+    /// Returns the reasons why n1 does not serve.
+    fn outages(&self) -> Vec<Outage> {
+        let cluster = Cluster::of(&self.0);
+        outages(&cluster, &cluster.nodes[0])
+    }
+
     fn headline(&self) -> String {
         headline(&self.0, &assess(&self.0))
     }
@@ -74,13 +82,16 @@ impl Scene {
     /// Returns the ids of the problems that would page somebody.
     fn alarms(&self) -> Vec<String> {
         let problems = assess(&self.0).problems.into_iter();
-        problems.filter(|it| it.needs_action).map(|it| it.id).collect()
+        problems
+            .filter(|it| it.needs_action)
+            .map(|it| it.id().to_owned())
+            .collect()
     }
 
     /// Returns the number of problems that have this id.
     fn count(&self, id: &str) -> usize {
         let problems = assess(&self.0).problems;
-        problems.iter().filter(|problem| problem.id == id).count()
+        problems.iter().filter(|problem| problem.id() == id).count()
     }
 
     fn peer(&mut self, name: &str) -> &mut PeerView {
@@ -134,7 +145,7 @@ impl Scene {
     fn gives(&mut self, health: Health, ids: &[&str]) -> Problem {
         correct_readiness(&mut self.0);
         let assessment = assess(&self.0);
-        let found: Vec<&str> = assessment.problems.iter().map(|it| it.id.as_str()).collect();
+        let found: Vec<&str> = assessment.problems.iter().map(|it| it.id()).collect();
         assert_eq!((assessment.health, found.as_slice()), (health, ids), "{assessment:#?}");
         assessment.problems[0].clone()
     }
@@ -203,7 +214,7 @@ fn a_cut_over_is_one_critical_problem_until_its_node_is_lost() {
     let mut scene = Scene::asked_on("n2");
     let progress = r#"[{"command": "migrate", "step": "Stopping", "is_down": true, "orders": ["stop", "drain/n2"]}]"#;
     scene.register(&[("procedures/n1", progress), ("stop", ""), ("drain/n2", "")]);
-    let ids = |scene: &Scene| Vec::from_iter(assess(&scene.0).problems.into_iter().map(|it| it.id));
+    let ids = |scene: &Scene| Vec::from_iter(assess(&scene.0).problems.into_iter().map(|it| it.id().to_owned()));
     assert_eq!(ids(&scene), [Kind::ProcedureRunning.id()]);
     assert_eq!(assess(&scene.0).health, Health::Critical);
     scene.cut("n1", "n2");
@@ -349,7 +360,7 @@ fn the_cost_of_an_absence_depends_on_the_other_two_nodes() {
         scene.link("n1", "n3").round_trip_us = 30_400;
         scene.link("n1", "n2").round_trip_us = 200;
         change(&mut scene);
-        let absence = crate::status::absence::Absence::of(&crate::status::view::Cluster::of(&scene.0), node);
+        let absence = crate::status::absence::Absence::of(&Cluster::of(&scene.0), node);
         Vec::from_iter(absence.stop().into_iter().chain(absence.delay())).join(" ")
     };
     let lag: fn(&mut Scene) = |scene| {
@@ -370,7 +381,7 @@ fn the_cost_of_an_absence_depends_on_the_other_two_nodes() {
     );
     let mut scene = Scene::asked_on("n1");
     lag(&mut scene);
-    let cluster = crate::status::view::Cluster::of(&scene.0);
+    let cluster = Cluster::of(&scene.0);
     assert_eq!(
         crate::status::absence::Obstacle::lasting_reason(&cluster, &cluster.nodes[2]).unwrap(),
         "n3 is catching up, which takes up to 1 min at the current load"
@@ -455,6 +466,7 @@ fn a_blocked_pbx_is_critical_although_it_may_not_move_and_a_past_failure_names_i
     scene.gives(Health::Degraded, &[Kind::VipServiceBlocked.id()]);
     scene.agent("n1").findings = Some(Findings::NONE.with(Finding::VipFailed).bits());
     scene.gives(Health::Critical, &[Kind::VipServiceBlocked.id()]);
+    assert_eq!(scene.outages(), [Outage::VipSilent]);
 
     let mut scene = Scene::asked_on("n1");
     let agent = scene.agent("n2");
@@ -473,13 +485,16 @@ fn a_unit_that_is_not_critical_only_degrades() {
     let unit = &mut scene.agent("n1").units[1];
     (unit.state, unit.non_critical) = ("failed".into(), true);
     scene.gives(Health::Degraded, &[Kind::UnitFailed.id()]);
+    assert_eq!(scene.outages(), []);
 }
 
 /// Asserts that the fault gives only the problem `id` and is critical, although it has also stopped the PBX.
 #[track_caller]
 fn assert_outage(id: &str, fault: fn(&mut Scene)) {
     let mut scene = Scene::asked_on("n2");
+    assert_eq!(scene.outages(), []);
     fault(&mut scene);
+    assert_ne!(scene.outages(), []);
     if let Some(agent) = scene.node("n1").agent.as_mut().filter(|agent| !agent.gives_up) {
         agent.units[1].state = "stopped".into();
     }
@@ -663,7 +678,7 @@ fn the_headline_promises_a_takeover_only_if_the_standbys_could_elect() {
     let expected = "DEGRADED: n1 is serving; no standby could take over - [replication-link-down]";
     assert_eq!(scene.headline(), expected);
     assert_eq!(crate::status::json(&scene.0)["nodes"][1]["could_take_over"], true);
-    let why = crate::status::why_ready_is_not_enough(&crate::status::view::Cluster::of(&scene.0), &assess(&scene.0));
+    let why = crate::status::why_ready_is_not_enough(&Cluster::of(&scene.0), &assess(&scene.0));
     assert_eq!(
         why.unwrap(),
         "You can switch over to n2 or n3. If n1 fails now, calls stop, because n2 and n3 cannot form a quorum."
@@ -678,7 +693,7 @@ fn a_standby_that_is_cut_from_the_active_node_explains_with_the_facts_of_the_oth
     scene.place(|_| {});
     scene.node("n2").placement = scene.node("n1").placement.clone();
     scene.cut("n1", "n3");
-    let explanation = crate::status::why::Explanation::of(&crate::status::view::Cluster::of(&scene.0)).unwrap();
+    let explanation = crate::status::why::Explanation::of(&Cluster::of(&scene.0)).unwrap();
     let text = explanation.text();
     assert!(text.contains("only what n2 knows.\nn1 is active"), "{text}");
 }
@@ -689,7 +704,7 @@ fn why_answers_without_the_leader_and_says_so() {
     scene.place(|facts| *facts = facts.without(Node::ALL[0]));
     scene.node("n2").placement = std::mem::take(&mut scene.node("n1").placement);
     scene.unplug("n1");
-    let explanation = crate::status::why::Explanation::of(&crate::status::view::Cluster::of(&scene.0)).unwrap();
+    let explanation = crate::status::why::Explanation::of(&Cluster::of(&scene.0)).unwrap();
     let text = explanation.text();
     assert!(
         text.starts_with("No leader answers, so this is only what n2 knows.\n"),

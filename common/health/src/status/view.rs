@@ -3,7 +3,7 @@
 //! The daemon that was *asked* returns its own status and the last one that it has received from each peer. A peer's
 //! status is current only if that peer is `reachable`. The queries here keep current facts apart from last known ones.
 
-use crate::catalog::{Finding, Findings};
+use crate::catalog::{Finding, Findings, Kind, Problem};
 use crate::status::keys::Key;
 use crate::status::{orders, words};
 use holdfast_proto::control::{AgentReport, ClusterStatus, Failover, Link, NodeStatus, Notice, Orders, PeerView, Role};
@@ -319,8 +319,17 @@ impl<'a> Node<'a> {
         self.status.links.iter().find(|link| link.peer == peer)
     }
 
-    /// Returns the notices of the daemon and those of its agent.
-    pub fn notices(&self) -> impl Iterator<Item = &Notice> {
+    /// Returns the problems that the daemon and its agent report themselves.
+    pub fn problems(&self) -> impl Iterator<Item = Problem> {
+        self.notices().map(Problem::from)
+    }
+
+    /// Returns the first of those problems that has this kind.
+    pub fn problem(&self, kind: Kind) -> Option<Problem> {
+        Problem::find(self.notices(), kind)
+    }
+
+    fn notices(&self) -> impl Iterator<Item = &Notice> {
         let of_agent = self.agent().into_iter().flat_map(|agent| &agent.notices);
         self.status.notices.iter().chain(of_agent)
     }

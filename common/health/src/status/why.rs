@@ -8,12 +8,11 @@ use std::collections::BTreeSet;
 
 use crate::catalog::{Finding, Grade};
 use crate::placement::{Action, Claim, Decision, Facts, Intent, Node, Pin, Reason, Role, place};
-use holdfast_proto::UnitState;
-use holdfast_proto::control::UnitStatus;
 use holdfast_system::escape::printable;
 use serde_json::{Value, json};
 
 use crate::status::absence::Absence;
+use crate::status::serving::units_are_healthy;
 use crate::status::view::Cluster;
 use crate::status::words;
 
@@ -45,7 +44,6 @@ impl Explanation {
         let names: Vec<String> = cluster.nodes.iter().map(|node| node.name.to_owned()).collect();
         let (mut facts, source) = cluster.placement_with_source()?;
         facts.orders.is_waiting = cluster.waiting().is_some();
-        let is_needed_and_unhealthy = |unit: &UnitStatus| !unit.non_critical && unit.state() != UnitState::Healthy;
         let names: [String; 3] = names.try_into().ok()?;
         Some(Self {
             facts,
@@ -56,10 +54,7 @@ impl Explanation {
             known_to: (source.status.leader != source.name).then(|| source.name.to_owned()),
             is_isolated: cluster.isolated().is_some(),
             unhealthy: (cluster.active())
-                .filter(|node| {
-                    node.agent()
-                        .is_some_and(|agent| agent.units.iter().any(is_needed_and_unhealthy))
-                })
+                .filter(|node| node.agent().is_some_and(|agent| !units_are_healthy(agent)))
                 .map(|node| node.name.to_owned()),
         })
     }

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use holdfast_health::catalog::Kind;
 use holdfast_health::status::Key;
+use holdfast_health::status::agent_report::{problems_of, problems_of_unit};
+use holdfast_health::status::serving::{Outage, outages};
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::UnitState;
 use holdfast_proto::control::reach_check::State as Reach;
-use holdfast_proto::control::{AgentReport, Notice, Role, UnitStatus};
+use holdfast_proto::control::{AgentReport, UnitStatus};
 use holdfast_system::clock::Stopwatch;
 use holdfast_system::escape::printable;
 
@@ -192,79 +194,74 @@ fn takeover(cluster: &Cluster<'_>, node: &str, was_active: &mut bool) -> State {
     }
 }
 
-/// Returns true if all critical units are healthy.
-pub fn is_healthy(agent: &AgentReport) -> bool {
-    agent
-        .units
-        .iter()
-        .all(|unit| unit.non_critical || unit.state() == UnitState::Healthy)
-}
-
 /// Returns why Holdfast does not start a critical unit, if a stop by hand or an unfinished upgrade keeps it down.
-pub(crate) fn why_not_started(agent: &AgentReport) -> Option<&str> {
-    let mut down = agent
+pub(crate) fn why_not_started(agent: &AgentReport) -> Option<String> {
+    let down = agent
         .units
         .iter()
         .filter(|unit| !unit.non_critical && matches!(unit.state(), UnitState::Stopped | UnitState::Unhealthy));
-    down.find_map(|unit| {
-        let is_cause = |notice: &&Notice| {
-            notice.subject == unit.name && (notice.id == Kind::UnitStopped || notice.id == Kind::UpgradeUnfinished)
-        };
-        Some(agent.notices.iter().find(is_cause)?.what.as_str())
-    })
+    down.flat_map(|unit| problems_of_unit(agent, &unit.name))
+        .find(|problem| matches!(problem.kind, Kind::UnitStopped | Kind::UpgradeUnfinished))
+        .map(|cause| cause.summary)
 }
 
-/// Judges whether the active node serves: it can write, holds the VIP if there is one, and its PBX is healthy.
+/// Turns the first of the active node's `outages` into the state of a wait for the PBX.
 pub fn service(cluster: &Cluster<'_>) -> State {
-    let Some(node) = cluster
+    let first_outage = cluster
         .active()
-        .filter(|node| node.role == Role::Active && node.status.writable)
-    else {
-        return State::Stalled("no node is known to serve".to_owned());
+        .map(|node| (node, outages(cluster, node).first().copied()));
+    let (node, outage) = match first_outage {
+        None | Some((_, Some(Outage::NotActive | Outage::ReadOnly))) => {
+            return State::Stalled("no node is known to serve".to_owned());
+        }
+        Some(found) => found,
     };
     let name = node.name;
-    let agent = match node.agent() {
-        Some(agent) => agent,
-        None if cluster.status.needs_agent => return State::Stalled(format!("vip-agent is not running on {name}")),
-        None => return State::Settled(String::new()),
+    let Some(agent) = node.agent() else {
+        return State::once(outage.is_none(), format!("vip-agent is not running on {name}"));
     };
+    if let Some(why) = why_not_started(agent).filter(|_| outage != Some(Outage::VipNotHeld)) {
+        return State::Settled(format!(
+            "The PBX does not serve on {name}: {why}. See `holdfast status`."
+        ));
+    }
     let describe = |unit: &UnitStatus| match unit.detail.as_str() {
         "" => format!("unit {} {}", unit.name, unit.state),
         detail => format!("unit {} {} ({detail})", unit.name, unit.state),
     };
     let unhealthy = agent.units.iter().filter(|unit| unit.state() != UnitState::Healthy);
     let units = unhealthy.map(describe).collect::<Vec<_>>().join(", ");
-    if let Some(why) = why_not_started(agent).filter(|_| agent.vip_held || cluster.status.vip.is_empty()) {
-        State::Settled(format!(
-            "The PBX does not serve on {name}: {why}. See `holdfast status`."
-        ))
-    } else if agent.gives_up {
-        let alarms = agent.notices.iter().filter(|notice| notice.serious);
-        let reasons = match agent.not_eligible_because.is_empty() {
-            true => Vec::from_iter(alarms.map(|notice| notice.what.clone())),
-            false => agent.not_eligible_because.clone(),
-        };
-        State::Failed(format!("the PBX cannot serve on {name}: {}", reasons.join("; ")))
-    } else if !cluster.status.vip.is_empty() && !agent.vip_held {
-        State::Stalled(format!("{name} does not hold the VIP"))
-    } else if agent.units.is_empty() {
-        State::Settled(String::new())
-    } else if Key::Stop.in_force(&cluster.orders).is_some() {
-        State::Settled("The PBX stays stopped until `holdfast pbx start`.".to_owned())
-    } else if is_healthy(agent) && agent.reach.as_ref().is_some_and(|reach| reach.awaits_witness) {
-        State::Stalled(format!(
+    match outage {
+        Some(_) if agent.gives_up => {
+            let alarms = problems_of(agent).filter(|problem| problem.needs_action);
+            let reasons = match agent.not_eligible_because.is_empty() {
+                true => Vec::from_iter(alarms.map(|problem| problem.summary)),
+                false => agent.not_eligible_because.clone(),
+            };
+            State::Failed(format!("the PBX cannot serve on {name}: {}", reasons.join("; ")))
+        }
+        Some(Outage::VipNotHeld) => State::Stalled(format!("{name} does not hold the VIP")),
+        _ if agent.units.is_empty() => State::MET,
+        _ if cluster.in_force(Key::Stop).is_some() => {
+            State::Settled("The PBX stays stopped until `holdfast pbx start`.".to_owned())
+        }
+        None => {
+            let confirmation = witness(cluster, agent).map(|peer| format!(" It answers {peer} at the VIP."));
+            State::Good(format!(
+                "The PBX is healthy on {name}.{}",
+                confirmation.unwrap_or_default()
+            ))
+        }
+        Some(Outage::Unconfirmed) => State::Stalled(format!(
             "the PBX runs on {name}, but has not answered a standby's probe yet"
-        ))
-    } else if is_healthy(agent) {
-        let confirmation = witness(cluster, agent).map(|peer| format!(" It answers {peer} at the VIP."));
-        State::Good(format!(
-            "The PBX is healthy on {name}.{}",
-            confirmation.unwrap_or_default()
-        ))
-    } else if agent.units.iter().any(|unit| unit.state().is_starting_or_stopping()) {
-        State::Starting(format!("the PBX is starting on {name}: {units}"))
-    } else {
-        State::Stalled(format!("the PBX is not healthy on {name}: {units}"))
+        )),
+        Some(_) if agent.units.iter().any(|unit| unit.state().is_starting_or_stopping()) => {
+            State::Starting(format!("the PBX is starting on {name}: {units}"))
+        }
+        Some(outage) if outage.is_of_vip() => {
+            State::Stalled(format!("the VIP does not work on {name}; see `holdfast status`"))
+        }
+        Some(_) => State::Stalled(format!("the PBX is not healthy on {name}: {units}")),
     }
 }
 

@@ -13,17 +13,19 @@ use std::path::Path;
 use std::time::Duration;
 
 use holdfast_config::Config;
-use holdfast_health::catalog::{Finding, Findings, Kind};
+use holdfast_health::catalog::{Finding, Findings, Kind, Problem};
 use holdfast_health::status::Key;
+use holdfast_health::status::agent_report::{findings_of, problems_of_unit};
+use holdfast_health::status::serving::units_are_healthy;
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::UnitState;
-use holdfast_proto::control::{AgentReport, ClusterStatus, Notice};
+use holdfast_proto::control::{AgentReport, ClusterStatus};
 use holdfast_system::clock::Stopwatch;
 
 use crate::client::Daemon;
 use crate::client::nodes::Nodes;
 use crate::client::outcome::STALLED_FOR;
-use crate::client::outcome::{POLL, Show, State, Waiter, is_healthy, service};
+use crate::client::outcome::{POLL, Show, State, Waiter, service};
 use crate::error::{Error, Result};
 
 /// The findings of the active node that do not harm a running PBX, but would keep it from starting again.
@@ -49,7 +51,7 @@ fn agent<'a>(cluster: &'a Cluster<'_>) -> Option<&'a AgentReport> {
 /// Returns true if the active node's agent reports no unhealthy critical unit, or if the cluster has neither a VIP nor
 /// units.
 pub fn is_working(cluster: &Cluster<'_>) -> bool {
-    !cluster.status.needs_agent || agent(cluster).is_some_and(is_healthy)
+    !cluster.status.needs_agent || agent(cluster).is_some_and(units_are_healthy)
 }
 
 /// Returns the status once the active node has checked its software again, so that it shows an update that has only
@@ -64,7 +66,7 @@ pub async fn surveyed_status(daemon: &Daemon) -> Result<ClusterStatus> {
             // clock. The range starts at 1, because 0 means that the time of the check is unknown.
             let earlier = 1..*asked_unix_ms.get_or_insert(node.status.unix_ms);
             (node.agent()).is_some_and(|agent| {
-                !agent.units.is_empty() && is_healthy(agent) && earlier.contains(&agent.surveyed_unix_ms)
+                !agent.units.is_empty() && units_are_healthy(agent) && earlier.contains(&agent.surveyed_unix_ms)
             })
         });
         if !is_stale || began.elapsed() >= SURVEYED_WITHIN {
@@ -98,9 +100,8 @@ pub fn obstacle_to_start_of(cluster: &Cluster<'_>, unit: &str) -> Option<String>
     if !units.any(|status| status.name == unit && status.state() == UnitState::Healthy) {
         return None;
     }
-    let prevents_start =
-        |notice: &&Notice| notice.subject == unit && PREVENTS_START.iter().any(|finding| notice.id == finding.kind());
-    let why = &agent.notices.iter().find(prevents_start)?.what;
+    let prevents_start = |problem: &Problem| PREVENTS_START.iter().any(|finding| problem.kind == finding.kind());
+    let why = problems_of_unit(agent, unit).find(prevents_start)?.summary;
     Some(format!(
         "unit {unit} could not start again on {node}: {why}; see `holdfast status`"
     ))
@@ -109,13 +110,11 @@ pub fn obstacle_to_start_of(cluster: &Cluster<'_>, unit: &str) -> Option<String>
 /// Returns why a working PBX would not start again after a stop.
 pub fn obstacle_to_start(cluster: &Cluster<'_>) -> Option<String> {
     let node = cluster.active()?.name;
-    let agent = agent(cluster).filter(|agent| is_healthy(agent))?;
-    let findings = Findings::from_bits(agent.findings?);
+    let agent = agent(cluster).filter(|agent| units_are_healthy(agent))?;
+    let findings = findings_of(agent);
     let finding = PREVENTS_START.into_iter().find(|finding| findings.contains(*finding))?;
-    let why = match agent.notices.iter().find(|notice| notice.id == finding.kind()) {
-        Some(notice) => &notice.what,
-        None => finding.clause(),
-    };
+    let problem = Problem::find(&agent.notices, finding.kind());
+    let why = problem.as_ref().map_or(finding.clause(), |problem| &problem.summary);
     Some(format!(
         "the PBX could not start again on {node}: {why}; see `holdfast status`"
     ))
@@ -126,15 +125,17 @@ pub fn obstacle_to_start(cluster: &Cluster<'_>) -> Option<String> {
 /// Unlike `service`, this does not give up when the PBX fails on one node, because it may yet serve on another. If the
 /// unfinished upgrade of a critical unit keeps the PBX down, that is given as the reason.
 pub fn serves(cluster: &Cluster<'_>) -> State {
-    let is_upgrading = |agent: &AgentReport, notice: &Notice| {
-        notice.id == Kind::UpgradeUnfinished
-            && (agent.units.iter()).any(|unit| unit.name == notice.subject && !unit.non_critical)
+    let unfinished_upgrade = |agent: &AgentReport| {
+        let critical = agent.units.iter().filter(|unit| !unit.non_critical);
+        critical
+            .flat_map(|unit| problems_of_unit(agent, &unit.name))
+            .find(|problem| problem.kind == Kind::UpgradeUnfinished)
     };
     let upgrade = agent(cluster)
-        .filter(|agent| !is_healthy(agent) && cluster.in_force(Key::Stop).is_none())
-        .and_then(|agent| agent.notices.iter().find(|notice| is_upgrading(agent, notice)));
+        .filter(|agent| !units_are_healthy(agent) && cluster.in_force(Key::Stop).is_none())
+        .and_then(unfinished_upgrade);
     match (upgrade, service(cluster)) {
-        (Some(notice), _) => State::Stalled(format!("the PBX does not start: {}", notice.what)),
+        (Some(upgrade), _) => State::Stalled(format!("the PBX does not start: {}", upgrade.summary)),
         (None, State::Failed(why)) => State::Stalled(why),
         (None, state) => state,
     }

@@ -121,7 +121,7 @@ pub async fn summarize(config: &Config) -> Result<()> {
 pub fn show_verdict(status: &ClusterStatus) -> Result<()> {
     let assessment = holdfast_health::status::assess(status);
     for problem in &assessment.problems {
-        say(&format!("[{}] {}", problem.id, problem.summary))?;
+        say(&format!("[{}] {}", problem.id(), problem.summary))?;
     }
     Ok(say(&holdfast_health::status::headline(status, &assessment))?)
 }

@@ -20,11 +20,11 @@ use crate::client::pbx::{is_working, obstacle_to_start, surveyed_status, wait_un
 use crate::error::{Error, Result};
 use crate::procedure::upgrade;
 use clap::{Args, Subcommand};
-use holdfast_health::catalog::Kind;
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::placement::{Reason, place};
 use holdfast_health::status::Key;
 use holdfast_health::status::view::Cluster;
-use holdfast_proto::control::{AgentReport, ClusterStatus, NodeStatus, Notice, OrderRequest, Orders, Role};
+use holdfast_proto::control::{AgentReport, ClusterStatus, NodeStatus, OrderRequest, Orders, Role};
 use holdfast_system::escape::printable;
 
 use crate::commands::idle::WhenIdle;
@@ -157,12 +157,17 @@ fn active_agent(status: &ClusterStatus) -> Option<&AgentReport> {
 /// everything.
 pub(crate) fn check_images(status: &ClusterStatus, prefix: &str) -> Result<()> {
     let agent = active_agent(status);
-    let is_unfinished = |notice: &&Notice| {
-        notice.id == Kind::UpgradeUnfinished
-            && (prefix.is_empty() || prefix.starts_with(&format!("{}/", notice.subject)))
+    let is_unfinished = |problem: &Problem| {
+        problem.kind == Kind::UpgradeUnfinished
+            && (prefix.is_empty() || prefix.starts_with(&format!("{}/", problem.subject)))
     };
-    if let Some(notice) = agent.iter().flat_map(|agent| &agent.notices).find(is_unfinished) {
-        let why = format!("{}. Name it with `holdfast pbx accept`", printable(&notice.what));
+    if let Some(problem) = agent
+        .iter()
+        .flat_map(|agent| &agent.notices)
+        .map(Problem::from)
+        .find(is_unfinished)
+    {
+        let why = format!("{}. Name it with `holdfast pbx accept`", printable(&problem.summary));
         return Err(Error::NotRestarted { why });
     }
     let missing = agent
@@ -280,10 +285,10 @@ pub fn clear(target: &Target) -> Result<()> {
     // Clearing accepts these problems for good. Name them, because the operator may have run the command for another
     // reason.
     for problem in holdfast_health::status::assess(&status).problems {
-        if [Kind::PortMissing, Kind::ServerDiffers, Kind::VipRoutesDiffer]
-            .iter()
-            .any(|kind| problem.id == *kind)
-        {
+        if matches!(
+            problem.kind,
+            Kind::PortMissing | Kind::ServerDiffers | Kind::VipRoutesDiffer
+        ) {
             say(&format!("Accepted: {}.", problem.summary))?;
         }
     }

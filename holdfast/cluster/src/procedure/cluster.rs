@@ -280,11 +280,9 @@ async fn observe(nodes: &Nodes<'_>, index: usize) -> Observed {
             ..Observed::default()
         };
     };
-    let notice = |kinds: &[Kind]| {
-        let found = node
-            .notices()
-            .find(|notice| kinds.iter().any(|kind| notice.id == *kind));
-        found.map(|notice| format!("{name}: {}", notice.what))
+    let problem = |kinds: &[Kind]| {
+        let found = node.problems().find(|problem| kinds.contains(&problem.kind));
+        found.map(|problem| format!("{name}: {}", problem.summary))
     };
     let restart = node.status.restart.unwrap_or_default();
     let is_active = node.role == Role::Active;
@@ -297,11 +295,11 @@ async fn observe(nodes: &Nodes<'_>, index: usize) -> Observed {
     };
     Observed {
         unavailable: Obstacle::lasting_reason(&cluster, node)
-            .or_else(|| notice(&[Kind::ConfigInvalid]))
+            .or_else(|| problem(&[Kind::ConfigInvalid]))
             .or_else(|| unreadiness.clone().filter(|_| is_active)),
         delay: Absence::of(&cluster, name).delay(),
         not_ready: unreadiness.filter(|_| cluster.in_force(Key::Drain(name)).is_none()),
-        outdated: notice(&[Kind::RestartPending, Kind::ConfigPending]).or_else(is_older),
+        outdated: problem(&[Kind::RestartPending, Kind::ConfigPending]).or_else(is_older),
         is_active,
         instance: restart.instance,
         is_automatic: restart.automatic,

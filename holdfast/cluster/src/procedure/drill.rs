@@ -85,8 +85,8 @@ fn has_its_ports(cluster: &Cluster<'_>) -> State {
     if cluster.in_force(Key::Stop).is_some() || why_not_started(cluster).is_some() {
         return State::MET;
     }
-    match active.notices().find(|notice| notice.id == Kind::PortMissing) {
-        Some(notice) => State::Failed(notice.what.clone()),
+    match active.problem(Kind::PortMissing) {
+        Some(problem) => State::Failed(problem.summary),
         None => State::once(
             !active.status.awaits_ports,
             format!("the PBX has not been seen on all its TCP ports on {}", active.name),
@@ -234,7 +234,7 @@ impl Tour {
 
 /// Returns why Holdfast does not start the PBX on the active node, such as a stop by hand or an unfinished upgrade.
 fn why_not_started(cluster: &Cluster<'_>) -> Option<String> {
-    crate::client::outcome::why_not_started(cluster.active()?.agent()?).map(str::to_owned)
+    crate::client::outcome::why_not_started(cluster.active()?.agent()?)
 }
 
 /// Judges whether a drill may begin: the PBX is not stopped, maintenance is off, and every node is ready.
@@ -244,7 +244,7 @@ fn is_possible(cluster: &Cluster<'_>) -> State {
         found.push("a stopped PBX proves nothing, so run `holdfast pbx start` first".to_owned());
     }
     found.extend(cluster::no_maintenance(cluster).obstacle().map(str::to_owned));
-    let is_blocked = |node: &Node<'_>| node.notices().any(|notice| notice.id == Kind::VipServiceBlocked);
+    let is_blocked = |node: &Node<'_>| node.problem(Kind::VipServiceBlocked).is_some();
     let has_failed = |node: &&Node<'_>| {
         node.name != cluster.status.active
             && (is_blocked(node) || node.agent().is_some_and(|agent| !agent.failed_unit.is_empty()))

@@ -16,7 +16,7 @@ use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::orders::Register;
 use holdfast_cluster::node::peers::Peers;
 use holdfast_config::{Unit, UnitControl};
-use holdfast_health::catalog::{Finding, Findings};
+use holdfast_health::catalog::{Finding, Findings, Problem};
 use holdfast_health::status::procedures::{self, Progress};
 use holdfast_health::status::{Key, Record, software};
 use holdfast_proto::control::{self as proto, AgentReport};
@@ -42,10 +42,10 @@ pub(crate) struct AgentState {
     /// On the active node, the users and groups that own the replicated files.
     pub(crate) accounts: Vec<proto::Account>,
     /// On a standby, the ports and accounts that differ from the active node.
-    pub(crate) differences: Vec<proto::Notice>,
+    pub(crate) differences: Vec<Problem>,
     /// How this server's settings, such as its time zone, differ from those of the server that callers are used to.
-    /// This is only an alarm, and does not affect where the PBX runs.
-    pub(crate) server_alarm: Option<proto::Notice>,
+    /// This does not affect where the PBX runs.
+    pub(crate) server_problem: Option<Problem>,
     /// Why a container image that this node lacks could not be copied.
     pub(crate) image_failure: Option<String>,
 }
@@ -72,7 +72,7 @@ impl AgentLink {
             is_restoring: false,
             accounts: Vec::new(),
             differences: Vec::new(),
-            server_alarm: None,
+            server_problem: None,
             image_failure: None,
         });
         Self {
@@ -105,7 +105,7 @@ impl AgentLink {
     }
 
     /// Stores `AgentState::accounts` and `AgentState::differences`, and informs the replicator.
-    pub(crate) fn set_readiness(&self, accounts: Vec<proto::Account>, differences: Vec<proto::Notice>) {
+    pub(crate) fn set_readiness(&self, accounts: Vec<proto::Account>, differences: Vec<Problem>) {
         let mut state = self.state();
         state.accounts = accounts;
         state.differences = differences;

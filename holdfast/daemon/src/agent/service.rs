@@ -187,7 +187,7 @@ fn lease_facts(link: &AgentLink, view: &View, restore: &mut RestoreGuard) -> Lea
         pid: std::process::id(),
         pbx_stable_elsewhere: link.is_pbx_stable_elsewhere(),
         config_revision: link.reload.revision(),
-        vip_served_elsewhere: count_peers(link, serves_vip) > 0,
+        vip_served_elsewhere: count_peers(link, keeps_vip) > 0,
         // Both peers probe the VIP, and neither gets an answer.
         vip_unanswered: count_peers(link, |_, agent| agent.vip_unanswered) == 2,
         peer_reach: peer_reach(link),
@@ -210,8 +210,9 @@ fn peer_reach(link: &AgentLink) -> Vec<control::ReachReport> {
         .collect()
 }
 
-/// Returns true for an active node whose agent holds the VIP and has not given up.
-fn serves_vip(role: control::Role, agent: &AgentReport) -> bool {
+/// Returns true for an active node whose agent holds the VIP and has not given up. That makes the VIP the cluster's
+/// own, whether or not the PBX serves.
+fn keeps_vip(role: control::Role, agent: &AgentReport) -> bool {
     role == control::Role::Active && agent.vip_held && !agent.gives_up
 }
 

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use holdfast_cluster::node::cadence::next_turn;
 use holdfast_config::Config;
-use holdfast_health::catalog::Kind;
-use holdfast_proto::control::Notice;
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_setup::server::fail2ban::{Fail2ban, Jails};
 use holdfast_setup::server::{databases, firewall, survey};
 use parking_lot::Mutex;
@@ -23,7 +22,7 @@ const DATABASE_ROUNDS: u32 = 10;
 
 #[derive(Clone, Default)]
 pub(crate) struct Surveyed {
-    pub(crate) notices: Vec<Notice>,
+    pub(crate) problems: Vec<Problem>,
     pub(crate) pbx_jails: Vec<String>,
 }
 
@@ -81,15 +80,23 @@ impl Watcher {
             self.failure = error.map(|error| format!("fail2ban does not read the PBX's log: {error:#}"));
         }
         pbx_jails.retain(|_| found.as_ref().is_some_and(Fail2ban::runs));
-        let mut notices = survey::with_jails(config, jails);
-        notices.extend(self.failure.iter().map(|what| Kind::Fail2banNotGuarding.notice(what)));
+        let mut problems = survey::with_jails(config, jails);
+        problems.extend(
+            self.failure
+                .iter()
+                .map(|what| Problem::new(Kind::Fail2banNotGuarding, what)),
+        );
         if run.is_some() {
             self.unreplicated.clear();
         } else if self.rounds.is_multiple_of(DATABASE_ROUNDS) {
             self.unreplicated = databases::unreplicated(config);
         }
-        notices.extend(self.unreplicated.iter().map(|what| Kind::UnitLocalData.notice(what)));
-        Surveyed { notices, pbx_jails }
+        problems.extend(
+            self.unreplicated
+                .iter()
+                .map(|what| Problem::new(Kind::UnitLocalData, what)),
+        );
+        Surveyed { problems, pbx_jails }
     }
 }
 
@@ -126,12 +133,12 @@ pub(crate) async fn watch(
                 .pbx_jails
                 .into_iter()
                 .find(|jail| !found.pbx_jails.contains(jail))?;
-            Some(
-                Kind::Fail2banNotGuarding
-                    .notice(format!("fail2ban's jail {jail} runs on {peer}, but not on this node")),
-            )
+            Some(Problem::new(
+                Kind::Fail2banNotGuarding,
+                format!("fail2ban's jail {jail} runs on {peer}, but not on this node"),
+            ))
         });
-        found.notices.extend(missing.filter(|_| !local.config.never_serves()));
+        found.problems.extend(missing.filter(|_| !local.config.never_serves()));
         *result.lock() = found;
         next_turn(EVERY).await;
     }

@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use holdfast_health::catalog::Problem;
 use holdfast_health::status::requirements::differing_account;
-use holdfast_proto::control::{Account, NodeStatus, Notice};
+use holdfast_proto::control::{Account, NodeStatus};
 use holdfast_storage::RealStore;
 use holdfast_storage::types::{Ino, LogIndex};
 use holdfast_system::accounts;
@@ -54,9 +55,9 @@ fn sample(store: &RealStore) -> BTreeSet<(u32, bool)> {
     owners
 }
 
-/// Returns a notice for each of the active node's accounts that differs on this machine. A failed lookup does not count
-/// as a difference.
-pub(super) fn differences(active: &NodeStatus) -> Vec<Notice> {
+/// Returns a problem for each of the active node's accounts that differs on this machine. A failed lookup does not
+/// count as a difference.
+pub(super) fn differences(active: &NodeStatus) -> Vec<Problem> {
     let compare = |account: &Account| {
         let here = accounts::Account::of(account.group).id(&account.name).ok()?;
         differing_account(account, here, &active.name)

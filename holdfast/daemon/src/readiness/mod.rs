@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_config::UnitControl;
+use holdfast_health::catalog::Problem;
 use holdfast_health::status::requirements::{Ports, taken_ports};
-use holdfast_proto::UnitState;
-use holdfast_proto::control::{NodeStatus, Notice, Role};
+use holdfast_health::status::serving::units_are_healthy;
+use holdfast_proto::control::{NodeStatus, Role};
 pub(crate) use parity::{awaits_ports, missing_ports, watch_parity};
 pub(crate) use proof::record_healthy_runs;
 
@@ -41,12 +42,7 @@ pub(crate) async fn follow(local: Arc<LocalNode>, peers: Arc<Peers>, agent: Arc<
             let active = local.active().and_then(|name| peers.last_status(&name));
             last_active = active.filter(|status| status.role() == Role::Active).or(last_active);
             let Some(active) = last_active.clone() else { continue };
-            if active.agent.iter().any(|agent| {
-                agent
-                    .units
-                    .iter()
-                    .all(|unit| unit.non_critical || unit.state() == UnitState::Healthy)
-            }) {
+            if active.agent.as_ref().is_some_and(units_are_healthy) {
                 last_healthy = Some(active.clone());
             }
             let mut differences = last_healthy
@@ -71,7 +67,7 @@ fn uses_host_accounts(local: &LocalNode) -> bool {
     units.any(|unit| unit.critical && !matches!(unit.control, UnitControl::Compose(_)))
 }
 
-fn ports(local: &LocalNode, agent: &AgentLink, active: &NodeStatus) -> Option<Vec<Notice>> {
+fn ports(local: &LocalNode, agent: &AgentLink, active: &NodeStatus) -> Option<Vec<Problem>> {
     let theirs = Ports(
         local.live.current().node(&active.name)?.address,
         &active.agent.as_ref()?.listeners,

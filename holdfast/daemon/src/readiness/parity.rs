@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use holdfast_cluster::node::cadence::next_turn;
 use holdfast_cluster::server::backup_key;
+use holdfast_health::catalog::Problem;
 use holdfast_health::status::Key;
 use holdfast_health::status::parity::{self, JobPart, PortWatch, ServerWatch, Settings};
-use holdfast_proto::UnitState;
-use holdfast_proto::control::{AgentReport, Notice};
+use holdfast_health::status::serving::units_are_healthy;
+use holdfast_proto::control::AgentReport;
 use holdfast_setup::server::jobs;
 use holdfast_system::clock::boottime_ms;
 use holdfast_system::escape;
@@ -82,7 +83,7 @@ async fn compare(local: &LocalNode, agent: &AgentLink, register: &Register, file
         let now_ms = boottime_ms();
         let servers = local.servers();
 
-        let mut alarm = None;
+        let mut problem = None;
         // A step without the files would end the acceptance of their differences.
         if let Some(mut settings) = settings.clone().filter(|_| servers.contains(node))
             && let Some(files) = &*files.borrow()
@@ -92,9 +93,9 @@ async fn compare(local: &LocalNode, agent: &AgentLink, register: &Register, file
             let value =
                 register.inspect(|orders| server_watch.step(now_ms, orders, &servers, node, settings, is_serving));
             register.set_value(Key::Server(node), value);
-            alarm = server_watch.notice(is_active);
+            problem = server_watch.problem(is_active);
         }
-        agent.state().server_alarm = alarm;
+        agent.state().server_problem = problem;
 
         if let Some(value) = register.inspect(|orders| port_watch.step(now_ms, orders, node, is_active, ports)) {
             register.set_value(Key::Ports, value);
@@ -111,20 +112,18 @@ fn has_critical_unit(report: &AgentReport) -> bool {
 }
 
 fn healthy_ports(report: &AgentReport) -> Option<BTreeSet<u32>> {
-    let mut critical = report.units.iter().filter(|unit| !unit.non_critical);
-    let is_healthy = critical.all(|unit| unit.state() == UnitState::Healthy);
-    let found = report.tcp_ports.as_ref().filter(|_| is_healthy)?;
+    let found = report.tcp_ports.as_ref().filter(|_| units_are_healthy(report))?;
     Some(found.ports.iter().copied().collect())
 }
 
-/// Returns true while this active node has yet to compare the ports. An agent of an older release reports neither its
-/// server's settings nor any ports, so there is nothing to wait for.
+/// Returns true while this active node has yet to compare the ports. There is nothing to wait for until the
+/// agent has reported its server's settings.
 pub(crate) fn awaits_ports(local: &LocalNode, agent: Option<&AgentReport>, register: &Register) -> bool {
     let reports_ports = agent.is_some_and(|report| !report.server.is_empty() && has_critical_unit(report));
     reports_ports && local.is_active() && register.inspect(|orders| parity::awaits_ports(orders, &local.node().name))
 }
 
-pub(crate) fn missing_ports(local: &LocalNode, register: &Register) -> Option<Notice> {
-    let notice = register.inspect(|orders| parity::missing_ports(orders, &local.node().name));
-    notice.filter(|_| local.is_active())
+pub(crate) fn missing_ports(local: &LocalNode, register: &Register) -> Option<Problem> {
+    let problem = register.inspect(|orders| parity::missing_ports(orders, &local.node().name));
+    problem.filter(|_| local.is_active())
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_health::status::Key;
-use holdfast_proto::UnitState;
+use holdfast_health::status::serving::units_are_healthy;
 use holdfast_proto::control::AgentReport;
 use holdfast_replicator::register;
 use holdfast_system::clock::unix_ms;
@@ -28,11 +28,9 @@ fn healthy_run(agent: &AgentReport) -> Option<(u64, String)> {
     if agent.reach.as_ref().is_some_and(|reach| reach.awaits_witness) {
         return None;
     }
-    let critical = || agent.units.iter().filter(|unit| !unit.non_critical);
-    let since = critical().map(|unit| unit.since_unix_ms).max()?;
-    critical()
-        .all(|unit| unit.state() == UnitState::Healthy)
-        .then(|| (since, agent.software_fingerprint.clone()))
+    let critical = agent.units.iter().filter(|unit| !unit.non_critical);
+    let since = critical.map(|unit| unit.since_unix_ms).max()?;
+    units_are_healthy(agent).then(|| (since, agent.software_fingerprint.clone()))
 }
 
 pub(crate) async fn record_healthy_runs(local: Arc<LocalNode>, agent: Arc<AgentLink>, register: Arc<Register>) {

@@ -44,7 +44,7 @@ impl ReceiverControl {
             leader: progress.source.clone(),
             mount_path: self.config.mount.path.display().to_string(),
             mounted: !progress.unmounted,
-            notices: vec![progress.notice()],
+            notices: vec![(&progress.problem()).into()],
             cannot_because: vec!["it is being resynced".into()],
             uptime_ms: unix_ms().saturating_sub(self.started_ms),
             version: env!("CARGO_PKG_VERSION").into(),

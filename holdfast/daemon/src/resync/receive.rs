@@ -89,7 +89,9 @@ pub(crate) async fn receive(
             let status = control
                 .get_cluster_status(tonic::Request::new(ClusterStatusRequest {}))
                 .await;
-            status.ok().map(tonic::Response::into_inner)
+            let status = status.ok()?.into_inner();
+            let assessment = holdfast_health::status::assess(&status);
+            Some((status, assessment))
         }
     }));
     let remote = Routes::new(ControlServer::new(control.clone()));
@@ -128,7 +130,7 @@ pub(crate) async fn receive(
 /// mount covers. The resync continues even if mounting fails.
 fn standby_mount(config: &Config, progress: &Arc<Shown>) -> Option<Mounted> {
     let (here, shown) = (config.cluster.nodes[config.this].name.clone(), progress.clone());
-    let notice = move || format!("not active here ({here}): {}\n", shown.get().notice().what);
+    let notice = move || format!("not active here ({here}): {}\n", shown.get().problem().summary);
     match Mounted::standby(&config.mount.path, &config.store.path, Arc::new(notice)) {
         Ok(mount) => Some(mount),
         Err(error) => {

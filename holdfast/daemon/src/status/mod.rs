@@ -22,10 +22,12 @@ use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::orders::Register;
 use holdfast_cluster::node::peers::Peers;
 use holdfast_cluster::node::sync::blocking;
+use holdfast_health::catalog::Problem;
+use holdfast_health::status::{Assessment, assess, correct_readiness};
 use holdfast_monitoring::Monitor;
 use holdfast_monitoring::events::notice_log::Logged;
 use holdfast_monitoring::onsets::Onsets;
-use holdfast_proto::control::{ClusterStatus, NodeStatus, PeerView, Role};
+use holdfast_proto::control::{ClusterStatus, NodeStatus, Notice, PeerView, Role};
 use holdfast_recordings::service::Sessions;
 use holdfast_replicator::register;
 use holdfast_storage::disk::io_uring_refusal;
@@ -63,8 +65,8 @@ pub(crate) struct Sources {
 #[derive(Default)]
 pub(crate) struct Memory {
     links: Onsets,
-    notices: Onsets,
-    problems: Onsets,
+    own_problems: Onsets,
+    cluster_problems: Onsets,
     /// Keyed by the number of dropped log lines, so the onset is the time of the last drop.
     dropped_lines: Onsets,
 }
@@ -85,20 +87,13 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
     let (agent, agent_gone) = (reported.report.clone(), reported.disconnected_unix_ms);
     let accounts = reported.accounts.clone();
     drop(reported);
-    let offer = sources
-        .offers
-        .sources()
-        .into_iter()
-        .next()
-        .map(|id| sources.local.name_of(id));
     let role = view.reported_role();
-    let offer = offer.as_deref();
-    let findings = notices::findings(sources, &view, offer);
-    let cannot_because =
-        notices::cannot_take_over(sources, &view, findings, agent.as_ref(), mount_fault.as_ref(), offer);
+    let findings = notices::findings(sources, &view, agent.as_ref());
+    let why_unmounted = mount_fault.as_ref().map(|(why, _)| why.as_str());
+    let cannot_because = notices::cannot_take_over(sources, &view, findings, agent.as_ref(), why_unmounted);
     let pbx_jails = sources.server.lock().pbx_jails.clone();
     let trust = sources.integrity.trust();
-    // This is read before the notices, so that a status in which the ports have been compared also has their alarm.
+    // This is read before the problems, so that a status in which the ports have been compared also has their problem.
     let awaits_ports = crate::readiness::awaits_ports(&sources.local, agent.as_ref(), &sources.register);
     let log_lasts_s = sources
         .local
@@ -107,6 +102,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         .timeline
         .lock()
         .log_lasts_s(sources.local.handle.log_bytes());
+    let problems = notices::of(sources, &view, agent.as_ref(), mount_fault, agent_gone, now);
     let mut status = NodeStatus {
         awaits_ports,
         log_lasts_s,
@@ -130,7 +126,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
             .failover
             .as_ref()
             .map(|failover| sources.monitor.roles.describe(&sources.local.running(), failover)),
-        notices: notices::of(sources, &view, agent.as_ref(), mount_fault, agent_gone, now),
+        notices: problems.iter().map(Notice::from).collect(),
         // Only a standby can be ready, because a node without a leader does not know which changes it lacks.
         could_take_over: findings.is_ready() && role == Role::Standby,
         findings: Some(findings.bits()),
@@ -180,12 +176,12 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
     status
 }
 
-/// Returns the status of the cluster as `holdfast status` gets it, from each peer's latest answer. That answer is
-/// normally at most a second old.
+/// Returns the status of the cluster as `holdfast status` gets it, with its assessment. It has each peer's latest
+/// answer, which is normally at most a second old.
 ///
 /// Call `Peers::refresh` first for newer answers. The work runs on a blocking thread because it accesses the disk,
 /// which may hang.
-pub(crate) async fn current(sources: &Arc<Sources>) -> Result<ClusterStatus, tonic::Status> {
+pub(crate) async fn current(sources: &Arc<Sources>) -> Result<(ClusterStatus, Assessment), tonic::Status> {
     let sources = sources.clone();
     blocking(move || cluster(&sources)).await
 }
@@ -198,40 +194,41 @@ pub(crate) async fn track(sources: Arc<Sources>) {
     sources.monitor.clone().sample(status).await;
 }
 
-/// Logs this node's notices when they begin and when they end.
-pub(crate) async fn log_notices(sources: Arc<Sources>) {
+/// Logs this node's problems when they begin and when they end.
+pub(crate) async fn log_problems(sources: Arc<Sources>) {
     let mut logged = Logged::default();
     loop {
         next_turn(Duration::from_secs(1)).await;
         let sources = sources.clone();
-        let read_notices = move || {
+        let read_problems = move || {
             let status = node(&sources);
             sources.changed_files.log_files();
-            status.notices
+            status.notices.iter().map(Problem::from).collect()
         };
-        if let Ok(notices) = blocking(read_notices).await {
-            logged.log(boottime_ms(), notices);
+        if let Ok(problems) = blocking(read_problems).await {
+            logged.log(boottime_ms(), problems);
         }
     }
 }
 
 /// Returns the status of all three nodes as this node knows it. This may block on the disk.
-pub(crate) fn cluster(sources: &Sources) -> ClusterStatus {
+fn cluster(sources: &Sources) -> (ClusterStatus, Assessment) {
     let mut status = gather(sources);
-    holdfast_health::status::correct_readiness(&mut status);
-    let now = unix_ms();
-    let start = |problem: &holdfast_health::status::Problem| {
-        (problem.key(), if problem.since > 0 { problem.since } else { now })
-    };
-    let problems = holdfast_health::status::assess(&status).problems;
-    let onsets = sources
+    correct_readiness(&mut status);
+    let mut assessment = assess(&status);
+    sources
         .memory
-        .problems
-        .observe(boottime_ms(), problems.iter().map(start));
+        .cluster_problems
+        .stamp(boottime_ms(), &mut assessment.problems);
+    // A command assesses the status itself, and gets the start times from this map.
     if let Some(own) = &mut status.nodes[sources.local.config.this].status {
-        own.problem_since = onsets.into_iter().map(|(key, onset)| (key, onset.unix_ms)).collect();
+        own.problem_since = assessment
+            .problems
+            .iter()
+            .map(|problem| (problem.key(), problem.since))
+            .collect();
     }
-    status
+    (status, assessment)
 }
 
 fn gather(sources: &Sources) -> ClusterStatus {

@@ -1,4 +1,5 @@
-//! What this node reports about itself and its peers. `report` turns the notices of all nodes into problems.
+//! What this node reports about itself and its peers. `holdfast_health::status::assess` merges the reports of all
+//! nodes.
 
 mod configuration;
 mod conflicts;
@@ -9,10 +10,10 @@ mod replica;
 mod snapshots;
 
 use holdfast_config::version;
-use holdfast_health::catalog::Kind;
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::absence::DISTANT_FROM;
 use holdfast_health::status::words;
-use holdfast_proto::control::{AgentReport, Notice};
+use holdfast_proto::control::AgentReport;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
 use holdfast_system::clock::unix_ms;
@@ -25,32 +26,32 @@ pub(crate) use readiness::{cannot_take_over, findings};
 /// A past event is reported for a day, or until `holdfast clear`.
 const KEPT_MS: u64 = 24 * 60 * 60 * 1000;
 
-fn last_panic() -> Option<(Notice, u64)> {
+fn last_panic() -> Option<(Problem, u64)> {
     let (location, at_ms) = holdfast_monitoring::panics::last()?;
     let what = format!("a part of the daemon crashed at {location} and is restarted");
-    Some((Kind::InternalError.notice(what), at_ms))
+    Some((Problem::new(Kind::InternalError, what), at_ms))
 }
 
-/// Collects the notices of one status query.
-struct Notices<'a> {
+/// Collects the problems of one status query.
+struct Problems<'a> {
     sources: &'a Sources,
     view: &'a View,
     /// The current time on `CLOCK_BOOTTIME`.
     now_ms: u64,
-    found: Vec<Notice>,
+    found: Vec<Problem>,
 }
 
-impl Notices<'_> {
-    fn raise(&mut self, kind: Kind, what: impl Into<String>) -> &mut Notice {
-        self.found.push(kind.notice(what));
-        self.found.last_mut().expect("a notice was just added")
+impl Problems<'_> {
+    fn raise(&mut self, kind: Kind, what: impl Into<String>) -> &mut Problem {
+        self.found.push(Problem::new(kind, what));
+        self.found.last_mut().expect("a problem was just added")
     }
 
-    /// Adds a notice with advice that is more specific than the default advice of its kind.
-    fn advise(&mut self, kind: Kind, what: impl Into<String>, advice: impl Into<String>) -> &mut Notice {
-        let notice = self.raise(kind, what);
-        notice.advice = advice.into();
-        notice
+    /// Adds a problem with advice that is more specific than the default advice of its kind.
+    fn advise(&mut self, kind: Kind, what: impl Into<String>, advice: impl Into<String>) -> &mut Problem {
+        let problem = self.raise(kind, what);
+        problem.advice = advice.into();
+        problem
     }
 
     /// Converts a moment of CLOCK_BOOTTIME to wall time.
@@ -70,8 +71,7 @@ impl Notices<'_> {
 
     fn mount(&mut self, fault: Option<(String, u64)>) {
         if let Some((why, since)) = fault {
-            self.raise(Kind::MountFailed, format!("the mount failed: {why}"))
-                .since_unix_ms = since;
+            self.raise(Kind::MountFailed, format!("the mount failed: {why}")).since = since;
         }
         let state = self.sources.mounts.state();
         let (lost_ms, foreign) = (state.mount_lost_ms, state.foreign_mounts.clone());
@@ -79,7 +79,7 @@ impl Notices<'_> {
         if let Some(at) = lost_ms.and_then(|at_ms| self.recent(at_ms)) {
             let path = escape::path(&self.sources.local.config.mount.path);
             let what = format!("the mount was unmounted or covered while this node was active: {path}");
-            self.raise(Kind::MountLost, what).since_unix_ms = at;
+            self.raise(Kind::MountLost, what).since = at;
         }
         for directory in foreign.iter().map(escape::path) {
             let what =
@@ -99,14 +99,14 @@ impl Notices<'_> {
 
     fn agent(&mut self, agent: Option<&AgentReport>, gone_unix_ms: Option<u64>) {
         if agent.is_none() && self.sources.local.needs_agent() {
-            let notice = self.raise(Kind::AgentDisconnected, "vip-agent is not connected");
-            notice.since_unix_ms = gone_unix_ms.unwrap_or(0);
+            let problem = self.raise(Kind::AgentDisconnected, "vip-agent is not connected");
+            problem.since = gone_unix_ms.unwrap_or(0);
         }
         self.found.extend(self.sources.agent.state().differences.clone());
-        self.found.extend(self.sources.agent.state().server_alarm.clone());
+        self.found.extend(self.sources.agent.state().server_problem.clone());
         let failure = self.sources.agent.state().image_failure.clone();
         self.found
-            .extend(failure.map(|what| Kind::ImageCopyFailed.notice(what)));
+            .extend(failure.map(|what| Problem::new(Kind::ImageCopyFailed, what)));
         let differences = self.sources.agent.software_differences();
         if !differences.is_empty() {
             let what = format!("software differs from the active node: {}", differences.join("; "));
@@ -144,13 +144,10 @@ impl Notices<'_> {
     }
 
     fn panics(&mut self) {
-        if let Some((notice, at_ms)) = last_panic()
-            && let Some(since_unix_ms) = self.recent(at_ms)
+        if let Some((problem, at_ms)) = last_panic()
+            && let Some(since) = self.recent(at_ms)
         {
-            self.found.push(Notice {
-                since_unix_ms,
-                ..notice
-            });
+            self.found.push(problem.since(since));
         }
     }
 
@@ -164,10 +161,12 @@ impl Notices<'_> {
                 .filter(|_| !sources.local.live.current().is_removed(&name))
             {
                 let (what, since) = (format!("no replication to {name}: {why}"), self.to_unix_ms(*since_ms));
-                let notice = self.raise(Kind::ReplicationLinkDown, what);
-                // This node cannot tell whether the link or the peer is down, so the notice is not marked as serious.
+                let problem = self.raise(Kind::ReplicationLinkDown, what);
+                // This node cannot tell whether the link or the peer is down, so it asks for no action.
                 // `holdfast_health::status` decides that from the state of all nodes.
-                (notice.subject, notice.since_unix_ms, notice.serious) = (name, since, false);
+                problem.subject = name;
+                problem.since = since;
+                problem.needs_action = false;
             }
         }
         let remote = &sources.local.live.remote;
@@ -186,20 +185,6 @@ impl Notices<'_> {
             self.raise(Kind::ReplicationLag, "this node cannot keep up with the writes");
         }
     }
-
-    /// Gives each notice the start time with which it was first reported.
-    fn finish(mut self) -> Vec<Notice> {
-        self.found.extend(self.sources.monitor.notices());
-        let key = |notice: &Notice| format!("{}/{}", notice.id, notice.subject);
-        let now = unix_ms();
-        let start = |notice: &Notice| Some(notice.since_unix_ms).filter(|at| *at > 0).unwrap_or(now);
-        let conditions = self.found.iter().map(|notice| (key(notice), start(notice)));
-        let onsets = self.sources.memory.notices.observe(self.now_ms, conditions);
-        for notice in &mut self.found {
-            notice.since_unix_ms = onsets[&key(notice)].unix_ms;
-        }
-        self.found
-    }
 }
 
 /// Returns the number of log lines that the daemon and its agent have dropped since they started.
@@ -214,34 +199,36 @@ pub(crate) fn of(
     mount_fault: Option<(String, u64)>,
     agent_gone: Option<u64>,
     now_ms: u64,
-) -> Vec<Notice> {
-    let mut notices = Notices {
+) -> Vec<Problem> {
+    let mut problems = Problems {
         sources,
         view,
         now_ms,
         found: Vec::new(),
     };
-    notices.replica();
-    notices.found.extend(sources.space.notices());
-    notices.mount(mount_fault);
-    notices.role();
-    notices.agent(agent, agent_gone);
-    notices
+    problems.replica();
+    problems.found.extend(sources.space.problems());
+    problems.mount(mount_fault);
+    problems.role();
+    problems.agent(agent, agent_gone);
+    problems
         .found
         .extend(crate::readiness::missing_ports(&sources.local, &sources.register));
-    notices.replication();
-    notices.recorders();
-    notices.snapshots();
-    notices.configuration();
-    notices.version(agent);
-    notices.found.extend(sources.server.lock().notices.clone());
-    notices.found.extend(sources.local_files.notice());
-    notices.panics();
-    notices.dropped_log_lines(agent);
-    notices
+    problems.replication();
+    problems.recorders();
+    problems.snapshots();
+    problems.configuration();
+    problems.version(agent);
+    problems.found.extend(sources.server.lock().problems.clone());
+    problems.found.extend(sources.local_files.problem());
+    problems.panics();
+    problems.dropped_log_lines(agent);
+    problems
         .found
-        .extend(sources.recordings.notices(|at| sources.register.is_cleared(at)));
-    notices.finish()
+        .extend(sources.recordings.problems(|at| sources.register.is_cleared(at)));
+    problems.found.extend(sources.monitor.problems());
+    sources.memory.own_problems.stamp(now_ms, &mut problems.found);
+    problems.found
 }
 
 #[cfg(test)]
@@ -260,7 +247,7 @@ mod tests {
         assert!(last_panic().is_none());
         let thread = std::thread::Builder::new().name("hf-side-test".into());
         assert!(thread.spawn(|| panic!("secret")).unwrap().join().is_err());
-        let (notice, _) = last_panic().unwrap();
-        assert!(notice.id == "internal-error" && !notice.what.contains("secret"));
+        let (problem, _) = last_panic().unwrap();
+        assert!(problem.id() == "internal-error" && !problem.summary.contains("secret"));
     }
 }

@@ -19,8 +19,7 @@ use anyhow::Context as _;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use holdfast_config::monitoring::Alerts;
-use holdfast_health::catalog::{Kind, Severity};
-use holdfast_proto::control::Notice;
+use holdfast_health::catalog::{Kind, Problem, Severity};
 use holdfast_system::clock::boottime_ms;
 
 use crate::duty::{self, Duty};
@@ -146,11 +145,8 @@ async fn deliver(monitor: &Monitor, target: Target, alerts: Alerts, entry: Arc<E
             let why = holdfast_system::escape::printable(&format!("{error:#}"));
             tracing::warn!(event = entry.id, to = name, why, "could not deliver an alert");
             counters.failed_attempts.fetch_add(1, Ordering::Relaxed);
-            let notice = Notice {
-                subject: name.into(),
-                ..Kind::AlertFailed.notice(format!("the last alert could not be delivered to the {name}: {why}"))
-            };
-            monitor.set_fault(name, Some(notice));
+            let summary = format!("the last alert could not be delivered to the {name}: {why}");
+            monitor.set_fault(name, Some(Problem::new(Kind::AlertFailed, summary).about(name)));
         }
     }
     (entry.id.clone(), result.is_ok())

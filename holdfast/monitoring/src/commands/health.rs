@@ -38,15 +38,8 @@ impl Health {
         let (code, line) = match status::fetch(&self.target) {
             Ok(status) => {
                 let assessment = holdfast_health::status::assess(&status);
-                let code = match assessment.health {
-                    holdfast_health::status::Health::Ok => 0,
-                    holdfast_health::status::Health::Degraded => 1,
-                    holdfast_health::status::Health::Critical => 2,
-                };
-                (
-                    code,
-                    holdfast_health::status::headline(&status, &assessment) + &details(&assessment),
-                )
+                let line = holdfast_health::status::headline(&status, &assessment) + &details(&assessment);
+                (assessment.health as u8, line)
             }
             Err(error) => (
                 UNKNOWN,
@@ -70,7 +63,7 @@ fn details(assessment: &Assessment) -> String {
     let Some(worst) = problems.next() else {
         return String::new();
     };
-    let others: Vec<&str> = problems.map(|problem| problem.id.as_str()).collect();
+    let others: Vec<&str> = problems.map(|problem| problem.id()).collect();
     let also = if others.is_empty() {
         String::new()
     } else {

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use holdfast_health::catalog::{Kind, Severity};
+use holdfast_health::status::agent_report::problems_of;
 use holdfast_health::status::words;
 use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, CopyProgress, NodeStatus, Role};
@@ -45,23 +46,23 @@ impl OwnNode {
         drafts
     }
 
-    /// Adds an event for each new `unit-restarted` notice of vip-agent.
+    /// Adds an event for each new `unit-restarted` problem of vip-agent.
     fn automatic_restarts(&mut self, node: &str, agent: &AgentReport, drafts: &mut Vec<Draft>) {
-        let restarts = agent.notices.iter().filter(|notice| notice.id == Kind::UnitRestarted);
-        for notice in restarts.filter(|notice| notice.since_unix_ms >= self.started_unix_ms) {
-            let at = notice.since_unix_ms;
-            if self.restarted.insert(notice.subject.clone(), at) != Some(at) {
+        let restarts = problems_of(agent).filter(|problem| problem.kind == Kind::UnitRestarted);
+        for restart in restarts.filter(|restart| restart.since >= self.started_unix_ms) {
+            let at = restart.since;
+            if self.restarted.insert(restart.subject.clone(), at) != Some(at) {
                 let draft = Draft::new(
                     kind::UNIT_RESTARTED,
                     Severity::Warning,
-                    format!("on {node}, {}", notice.what),
+                    format!("on {node}, {}", restart.summary),
                 );
-                drafts.push(draft.at(at).with("unit", notice.subject.as_str()));
+                drafts.push(draft.at(at).with("unit", restart.subject.as_str()));
             }
         }
     }
 
-    /// Adds an event for each unit that has become healthy again without such a notice. These restarts are ordered by
+    /// Adds an event for each unit that has become healthy again without such a problem. These restarts are ordered by
     /// an operator, follow a change of the configuration, or retry a failed unit.
     fn other_restarts(&mut self, node: &str, agent: &AgentReport, drafts: &mut Vec<Draft>) {
         self.healthy_since

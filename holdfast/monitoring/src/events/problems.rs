@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use holdfast_health::catalog::{Kind, Mark, Severity, Topic};
+use holdfast_health::catalog::{Kind, Mark, Problem, Severity, Topic};
 use holdfast_health::status::intended::is_intended;
-use holdfast_health::status::{Problem, problem_json, words};
+use holdfast_health::status::{problem_json, words};
 use serde_json::Value;
 
 use super::{Draft, Event, kind};
@@ -62,10 +62,10 @@ impl Observation<'_> {
             return problem.severity;
         }
         let recent = || self.problems.iter().filter(|other| !self.is_forgotten(other));
-        let is_drained = recent().any(|other| other.id == Kind::NodeDrained && other.node == problem.node);
-        let is_under_maintenance = problem.kind().is_some_and(|kind| kind.topic() == Topic::Pbx)
-            && recent().any(|other| other.id == Kind::MaintenanceOn);
-        let is_away = !problem.needs_action || problem.has(Mark::Absence);
+        let is_drained = recent().any(|other| other.kind == Kind::NodeDrained && other.node == problem.node);
+        let is_under_maintenance =
+            problem.kind.topic() == Topic::Pbx && recent().any(|other| other.kind == Kind::MaintenanceOn);
+        let is_away = !problem.needs_action || problem.kind.has(Mark::Absence);
         let limit_ms = if problem.is_planned {
             PLANNED_MS
         } else if self.follows_failure && problem.severity == Severity::Critical {
@@ -207,17 +207,9 @@ mod tests {
     use crate::events::journal::Journal;
 
     fn problem(severity: Severity) -> Problem {
-        Problem {
-            id: "disk-full".into(),
-            severity,
-            node: Some("n3".into()),
-            subject: String::new(),
-            since: 0,
-            summary: "the disk of n3 is full".into(),
-            advice: String::new(),
-            needs_action: true,
-            is_planned: false,
-        }
+        Problem::new(Kind::DiskFull, "the disk of n3 is full")
+            .on("n3")
+            .severity(severity)
     }
 
     /// Observes the same problems for some seconds, and returns the kinds of the events that were recorded.
@@ -271,9 +263,11 @@ mod tests {
     #[test]
     fn a_node_that_is_away_raises_an_alarm_only_once_it_is_no_longer_drained() {
         let (mut tracker, journal) = (Tracker::default(), Journal::new());
-        let problems = [Kind::NodeUnreachable, Kind::NodeDrained].map(|kind| Problem {
-            id: kind.id().into(),
-            ..problem(Severity::Warning)
+        let problems = [Kind::NodeUnreachable, Kind::NodeDrained].map(|kind| {
+            Problem::new(kind, "")
+                .on("n3")
+                .severity(Severity::Warning)
+                .needs_action(true)
         });
         let worst = || journal.open_problems().iter().map(|event| event.severity).max();
         run(&mut tracker, &journal, 9, &problems, &["n3"]);
@@ -286,12 +280,7 @@ mod tests {
     fn a_forgotten_order_raises_an_alarm_once_even_after_a_restart() {
         for kind in [Kind::NodeDrained, Kind::MaintenanceOn, Kind::PbxStopped] {
             let journal = Journal::new();
-            let order = [Problem {
-                id: kind.id().into(),
-                since: 1000,
-                needs_action: false,
-                ..problem(kind.severity())
-            }];
+            let order = [Problem::new(kind, "").on("n3").since(1000).needs_action(false)];
             let mut restarted = Tracker {
                 last_ms: FORGOTTEN_AFTER_MS - 10_000,
                 ..Tracker::default()
@@ -319,10 +308,7 @@ mod tests {
     #[test]
     fn a_problem_that_ends_automatically_is_an_alarm_only_if_it_lasts() {
         let (mut tracker, journal) = (Tracker::default(), Journal::new());
-        let starting = [Problem {
-            needs_action: false,
-            ..problem(Severity::Critical)
-        }];
+        let starting = [problem(Severity::Critical).needs_action(false)];
         for expected in [Severity::Info, Severity::Critical] {
             run(&mut tracker, &journal, 200, &starting, &[]);
             assert_eq!(journal.open_problems().last().unwrap().severity, expected);

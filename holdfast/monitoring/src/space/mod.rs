@@ -1,4 +1,4 @@
-//! Turns measurements of the store's volume into the notices `space-low` and `space-below-floor`. It does no I/O.
+//! Turns measurements of the store's volume into the problems `space-low` and `space-below-floor`. It does no I/O.
 //!
 //! The *reserve* is the free space that the store keeps for crash recovery. A *floor* is an amount of free space above
 //! the reserve. Below the highest floor snapshots end, and below the other two, logs and then new recordings get
@@ -6,9 +6,8 @@
 
 mod forecast;
 
-use holdfast_health::catalog::Kind;
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::words;
-use holdfast_proto::control::Notice;
 use holdfast_replicator::write::space::{Floors, Growth, Shortage};
 use holdfast_storage::disk::Space;
 
@@ -25,7 +24,7 @@ pub struct Watch {
     reserve: u64,
     bytes: Forecast,
     inodes: Forecast,
-    /// Which files a floor refused last, in the words of the notice, and when.
+    /// Which files a floor refused last, in the words of the problem, and when.
     refused: Option<(&'static str, u64)>,
 }
 
@@ -38,8 +37,8 @@ impl Watch {
         }
     }
 
-    /// Adds a measurement and returns the notices that apply at `at_ms`.
-    pub fn observe(&mut self, at_ms: u64, space: Space, growth: &Growth, shortage: Shortage) -> Vec<Notice> {
+    /// Adds a measurement and returns the problems that apply at `at_ms`.
+    pub fn observe(&mut self, at_ms: u64, space: Space, growth: &Growth, shortage: Shortage) -> Vec<Problem> {
         // Warn when less than a tenth of the volume is left, or one and a half times the highest floor if that is more.
         // The warning then comes some time before the first floor is reached.
         let floor = self.floors.fitted(space.total).snapshots_bytes;
@@ -47,14 +46,14 @@ impl Watch {
         let sample = |room, added| Sample { at_ms, room, added };
         let bytes = sample(space.free.saturating_sub(self.reserve), growth.appended_bytes);
         let inodes = sample(space.files_above(self.reserve), growth.created_files);
-        let mut notices = Vec::new();
+        let mut problems = Vec::new();
         if self.bytes.observe(bytes, space.total / 100 * percent) {
             let what = describe(&self.bytes, bytes.room, words::bytes);
-            notices.push(notice(Kind::SpaceLow, "bytes", what));
+            problems.push(Problem::new(Kind::SpaceLow, what).about("bytes"));
         }
         if self.inodes.observe(inodes, space.files / 100 * percent) {
             let what = describe(&self.inodes, inodes.room, |count| words::count(count, "inode"));
-            notices.push(notice(Kind::SpaceLow, "inodes", what));
+            problems.push(Problem::new(Kind::SpaceLow, what).about("inodes"));
         }
         self.refused = match shortage {
             Shortage::Recordings => Some(("logs and new recordings", at_ms)),
@@ -66,13 +65,13 @@ impl Watch {
         if let Some((refused, _)) = self.refused {
             let what =
                 format!("its disk, or that of both standbys, fell below the floor at which {refused} get ENOSPC");
-            notices.push(notice(Kind::SpaceBelowFloor, "", what));
+            problems.push(Problem::new(Kind::SpaceBelowFloor, what));
         }
-        notices
+        problems
     }
 }
 
-/// Returns the text of a `space-low` notice. `amount` formats a number of bytes or inodes.
+/// Returns the text of a `space-low` problem. `amount` formats a number of bytes or inodes.
 fn describe(forecast: &Forecast, room: u64, amount: fn(u64) -> String) -> String {
     let mut what = format!("the store's volume has {} left above its reserve", amount(room));
     match forecast.left_ms() {
@@ -89,13 +88,6 @@ fn describe(forecast: &Forecast, room: u64, amount: fn(u64) -> String) -> String
         what += &format!("; growing classes: {}", words::list(&growing));
     }
     what
-}
-
-fn notice(kind: Kind, subject: &str, what: String) -> Notice {
-    Notice {
-        subject: subject.to_owned(),
-        ..kind.notice(what)
-    }
 }
 
 #[cfg(test)]
@@ -127,8 +119,8 @@ mod tests {
     #[test]
     fn bytes_and_inodes_warn_separately_and_before_the_first_floor() {
         let subjects = |space| {
-            let notices = watch().observe(0, space, &Growth::default(), Shortage::None);
-            Vec::from_iter(notices.into_iter().map(|notice| notice.subject))
+            let problems = watch().observe(0, space, &Growth::default(), Shortage::None);
+            Vec::from_iter(problems.into_iter().map(|problem| problem.subject))
         };
         assert!(subjects(volume(60, 250)).is_empty());
         assert_eq!(subjects(volume(25, 250)), ["bytes"]);
@@ -148,7 +140,7 @@ mod tests {
         watch.observe(0, volume(25, 250), &growth, Shortage::None);
         growth.appended_bytes = [GIB, 0, GIB, 2 * GIB, 0, 0];
         assert_eq!(
-            watch.observe(600_000, volume(22, 250), &growth, Shortage::None)[0].what,
+            watch.observe(600_000, volume(22, 250), &growth, Shortage::None)[0].summary,
             "the store's volume has 21.0 GiB left above its reserve, enough for 1 h 10 min at the recent rate; \
              growing classes: logs (+2.0 GiB) and recordings (+1.0 GiB)"
         );

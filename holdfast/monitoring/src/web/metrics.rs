@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_fuse_mount::traffic::{self, BOUNDS_US, Latencies};
-use holdfast_health::status::Health;
 use holdfast_health::status::view::{Cluster, Node, phases};
 use holdfast_proto::UnitState;
 use holdfast_proto::control::NodeStatus;
@@ -169,20 +168,15 @@ impl MetricWriter<'_> {
 
 fn health(out: &mut MetricWriter<'_>, snapshot: &Snapshot, cluster: &Cluster<'_>) -> fmt::Result {
     let assessment = &snapshot.assessment;
-    let level = match assessment.health {
-        Health::Ok => 0,
-        Health::Degraded => 1,
-        Health::Critical => 2,
-    };
     out.gauge(
         "health",
         "The verdict on the cluster: 0 ok, 1 degraded, 2 critical.",
-        [sample([], level)],
+        [sample([], assessment.health as u8)],
     )?;
     let mut problems: Vec<_> = (assessment.problems.iter())
         .map(|problem| {
             let pairs = [
-                ("id", problem.id.as_str()),
+                ("id", problem.id()),
                 ("severity", problem.severity.as_str()),
                 ("node", problem.node.as_deref().unwrap_or_default()),
                 ("subject", public_subject(&problem.subject)),
@@ -361,6 +355,7 @@ fn snapshots(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result {
 fn recordings(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     let all = cluster.active().and_then(|node| node.status.recordings.as_ref());
     let archive = all.filter(|recordings| !recordings.archive_url.is_empty());
+    let census = archive.and_then(|archive| archive.census);
     let gauges = [
         (
             "recordings_kept_versions",
@@ -375,23 +370,17 @@ fn recordings(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result 
         (
             "archive_covered_files",
             "Recordings on the mount, all of which the archive should get.",
-            archive
-                .and_then(|archive| archive.census)
-                .map(|census| census.covered_files as f64),
+            census.map(|census| census.covered_files as f64),
         ),
         (
             "archive_archived_files",
             "Intact copies in the archive.",
-            archive
-                .and_then(|archive| archive.census)
-                .map(|census| census.archived_files as f64),
+            census.map(|census| census.archived_files as f64),
         ),
         (
             "archive_last_upload_timestamp_seconds",
             "When the last recording was archived, or 0.",
-            archive
-                .and_then(|archive| archive.census)
-                .map(|census| seconds(census.last_upload_unix_ms)),
+            census.map(|census| seconds(census.last_upload_unix_ms)),
         ),
         (
             "archive_backlog_files",

@@ -15,8 +15,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use holdfast_config::monitoring::{Credentials, FileError, Web};
-use holdfast_health::catalog::Kind;
-use holdfast_proto::control::Notice;
+use holdfast_health::catalog::{Kind, Problem};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -82,10 +81,9 @@ pub(crate) async fn run(monitor: Arc<Monitor>) {
             }
             monitor.set_fault(
                 "web",
-                error.clone().map(|what| Notice {
-                    serious,
-                    ..Kind::WebUnavailable.notice(what)
-                }),
+                error
+                    .clone()
+                    .map(|what| Problem::new(Kind::WebUnavailable, what).needs_action(serious)),
             );
             last_error = error;
         }

@@ -96,7 +96,7 @@ async fn metrics(State(site): State<Site>) -> impl IntoResponse {
 
 async fn status(State(site): State<Site>) -> Response {
     match site.monitor.snapshot() {
-        Some(snapshot) => Json(report::json(&snapshot.status)).into_response(),
+        Some(snapshot) => Json(report::json_with(&snapshot.status, &snapshot.assessment)).into_response(),
         None => (
             StatusCode::SERVICE_UNAVAILABLE,
             Json(report::json_without_daemon(NO_STATUS)),

@@ -32,7 +32,8 @@ use crate::archiver;
 use crate::catalog::Listed;
 use crate::session::{ReadSettings, Session, Upkeep};
 use holdfast_fuse_mount::recordings::Recordings;
-use holdfast_proto::control::{ArchiveCensus, Failover, Notice, RecordingsStatus};
+use holdfast_health::catalog::Problem;
+use holdfast_proto::control::{ArchiveCensus, Failover, RecordingsStatus};
 use holdfast_proto::recordings::Interruption;
 use holdfast_replicator::Handle;
 use holdfast_replicator::node::role::Role;
@@ -180,13 +181,13 @@ impl Sessions {
         })
     }
 
-    /// Returns the notices about recordings. `is_cleared` tells whether `holdfast clear` has acknowledged an event at
+    /// Returns the problems about recordings. `is_cleared` tells whether `holdfast clear` has acknowledged an event at
     /// the given wall time.
-    pub fn notices(&self, is_cleared: impl Fn(u64) -> bool) -> Vec<Notice> {
+    pub fn problems(&self, is_cleared: impl Fn(u64) -> bool) -> Vec<Problem> {
         let facts = self
             .current()
             .map(|session| notices::Facts::of(&*session, self.retention_inputs.confirmed.waiting_keys()));
-        facts.map_or_else(Vec::new, |facts| notices::notices(facts, is_cleared))
+        facts.map_or_else(Vec::new, |facts| notices::problems(facts, is_cleared))
     }
 }
 

@@ -1,13 +1,11 @@
-//! Builds the notices about recordings and their archive, without I/O. A notice is a node's report of a problem, which
-//! status shows.
+//! Builds the problems about recordings and their archive, without I/O.
 
 use crate::active::{Active, MISSING_MAX, Report};
 use crate::catalog::path_in;
 use bytes::Bytes;
 use holdfast_config::recordings::Archive;
-use holdfast_health::catalog::Kind;
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::words;
-use holdfast_proto::control::Notice;
 use holdfast_system::escape::escape;
 
 /// A recording that has waited this long for the archive is a problem.
@@ -17,7 +15,7 @@ const OUTAGE_MS: u64 = 6000;
 /// A failure to keep a recording's previous version is reported for this long, or until `holdfast clear`.
 const NOT_KEPT_MS: u64 = 24 * 3_600_000;
 
-/// A copy of the session's state from which the notices are built.
+/// A copy of the session's state from which the problems are built.
 pub(super) struct Facts {
     now_unix_ms: u64,
     archive: Option<Archive>,
@@ -61,16 +59,12 @@ pub(super) fn describe_protected(files: u64, archive: &Archive) -> String {
     format!("archive.delete_after_s does not delete {files} in {mixed}, where the PBX also keeps prompts and logos")
 }
 
-/// Returns the notices. `is_cleared` tells whether `holdfast clear` has acknowledged an event at the given wall time.
-pub(super) fn notices(facts: Facts, is_cleared: impl Fn(u64) -> bool) -> Vec<Notice> {
+/// Returns the problems. `is_cleared` tells whether `holdfast clear` has acknowledged an event at the given wall time.
+pub(super) fn problems(facts: Facts, is_cleared: impl Fn(u64) -> bool) -> Vec<Problem> {
     let report = facts.report;
-    let mut notices = Vec::new();
-    let mut raise = |kind: Kind, what: String, since_unix_ms| {
-        notices.push(Notice {
-            since_unix_ms,
-            ..kind.notice(words::abridge(&what))
-        });
-    };
+    let mut problems = Vec::new();
+    let mut raise =
+        |kind: Kind, what: String, since| problems.push(Problem::new(kind, words::abridge(&what)).since(since));
     let outage = report.outage.filter(|(_, since)| facts.now_unix_ms > since + OUTAGE_MS);
     let unchecked = report.audit_failure.filter(|(_, at)| !is_cleared(*at));
     // A failure of the archive explains a backlog, so only one of the two is reported.
@@ -138,7 +132,7 @@ pub(super) fn notices(facts: Facts, is_cleared: impl Fn(u64) -> bool) -> Vec<Not
         let what = format!("the previous content of a recording was not kept: {why}");
         raise(Kind::RecordingNotKept, what, at);
     }
-    notices
+    problems
 }
 
 #[cfg(test)]
@@ -155,7 +149,10 @@ mod tests {
             upload_failure: None,
             missing: None,
         };
-        notices(facts, |_| false).into_iter().map(|notice| notice.id).collect()
+        problems(facts, |_| false)
+            .into_iter()
+            .map(|problem| problem.id().to_owned())
+            .collect()
     }
 
     #[test]

@@ -15,7 +15,7 @@ use holdfast_cluster::server::left;
 use holdfast_cluster::server::left::Left;
 use holdfast_config::binds::{Mounts, read_list};
 use holdfast_config::defaults;
-use holdfast_health::catalog::Kind;
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::{Key, procedures};
 use holdfast_proto::control::{NodeStatus, NodeStatusRequest, Role};
 use holdfast_system::{escape, jobs, mounts};
@@ -125,7 +125,7 @@ impl IfActive {
                 escape::path(directory)
             );
         }
-        let lacks_agent = status.notices.iter().any(|notice| notice.id == Kind::AgentDisconnected);
+        let lacks_agent = Problem::find(&status.notices, Kind::AgentDisconnected).is_some();
         if lacks_agent && read_list(&socket).is_some() {
             return find_in_mount_table(&socket);
         }

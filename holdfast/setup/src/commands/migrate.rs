@@ -282,10 +282,10 @@ impl Migrate {
                 "DRBD still holds it. To release it, run `umount {kept}` here, then `drbdadm down all` on each node."
             ))?;
         }
-        for notice in crate::server::survey::of_server(&holdfast_config::load(&self.config)?) {
+        for problem in crate::server::survey::of_server(&holdfast_config::load(&self.config)?) {
             say(&escape::printable(&format!(
                 "WARNING: {}. {}",
-                notice.what, notice.advice
+                problem.summary, problem.advice
             )))?;
         }
         let config = holdfast_config::load(&self.config)?;

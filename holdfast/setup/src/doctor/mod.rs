@@ -60,7 +60,7 @@ async fn examine_in_cluster(node: &Node, wait: Duration) -> Vec<finding::Finding
     let config = node.config();
     let surveyed = config.into_iter().flat_map(crate::server::survey::of_server);
     let mut findings: Vec<_> = surveyed
-        .map(|notice| finding::Check("server").warning(notice.what + ".", notice.advice))
+        .map(|problem| finding::Check("server").warning(problem.summary + ".", problem.advice))
         .collect();
     findings.extend(config.and_then(scheduling::check));
     findings.extend(security::check(node));

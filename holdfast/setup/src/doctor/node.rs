@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::server::preflight;
 use holdfast_config::{Config, Review, Severity, defaults, settings};
-use holdfast_health::status as report;
+use holdfast_health::catalog::Problem;
 use holdfast_health::status::assess;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::diagnostics::LocateRequest;
@@ -144,13 +144,13 @@ impl Node {
             }
             Err(error) => return vec![CLUSTER.failed(error.to_string(), "See docs/troubleshooting.md.")],
         };
-        let finding = |problem: report::Problem| {
+        let finding = |problem: Problem| {
             let status = match problem.severity {
                 holdfast_health::catalog::Severity::Info => return None,
                 holdfast_health::catalog::Severity::Warning => Status::Warning,
                 holdfast_health::catalog::Severity::Critical => Status::Failed,
             };
-            let advice = format!("{} See `{}` in docs/problems.md.", problem.advice, problem.id);
+            let advice = format!("{} See `{}` in docs/problems.md.", problem.advice, problem.id());
             Some(CLUSTER.finding(status, problem.summary, advice.trim_start()))
         };
         let mut findings: Vec<Finding> = assess(status).problems.into_iter().filter_map(finding).collect();

@@ -70,7 +70,7 @@ pub(crate) fn compare_account(account: &Account, units: &[Unit], source: &str) -
     match accounts::Account::of(account.group).id(&account.name) {
         Ok(None) if !units.iter().any(is_needed) => None,
         Ok(here) => differing_account(account, here, source)
-            .map(|notice| format!("{}. {}", notice.what, notice.advice.trim_end_matches('.'))),
+            .map(|problem| format!("{}. {}", problem.summary, problem.advice.trim_end_matches('.'))),
         Err(error) => Some(format!("cannot look up the account {}: {error}", account.name)),
     }
 }

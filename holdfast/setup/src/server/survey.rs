@@ -6,8 +6,7 @@ use std::net::IpAddr;
 
 use anyhow::Result;
 use holdfast_config::{Config, Vip};
-use holdfast_health::catalog::Kind;
-use holdfast_proto::control::Notice;
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_system::escape;
 
 use crate::server::fail2ban::{Fail2ban, Jails};
@@ -15,16 +14,11 @@ use crate::server::preflight::network::interfaces;
 use crate::server::{firewall, network_files};
 use holdfast_cluster::server::is_in_servers_network;
 
-/// Examines this server, and returns a notice for each setting that must change.
-pub fn of_server(config: &Config) -> Vec<Notice> {
+/// Examines this server, and returns a problem for each setting that must change.
+pub fn of_server(config: &Config) -> Vec<Problem> {
     let mut found = with_jails(config, &Fail2ban::find().map_or(Ok(Jails::default()), |it| it.jails()));
-    let mut add = |what, advice| {
-        found.push(Notice {
-            what,
-            advice,
-            ..Notice::default()
-        });
-    };
+    // Status does not show the remaining problems, so they have no id.
+    let mut add = |what: String, advice: String| found.push(Problem::new(Kind::Unclassified, what).advise(advice));
     if let Some(what) =
         firewall::fault(config).unwrap_or_else(|error| Some(format!("the firewall cannot be read: {error:#}")))
     {
@@ -70,9 +64,9 @@ fn is_usual_sip_port(port: u16) -> bool {
     matches!(port, 5060..=5080 | 5160 | 5161)
 }
 
-/// Returns the notices of `of_server` that `holdfast status` also shows: network files that assign a VIP, and faults in
-/// fail2ban's `jails`. The caller supplies the jails, so this starts no program.
-pub fn with_jails(config: &Config, jails: &Result<Jails>) -> Vec<Notice> {
+/// Returns the problems of `of_server` that `holdfast status` also shows: network files that assign a VIP, and faults
+/// in fail2ban's `jails`. The caller supplies the jails, so this starts no program.
+pub fn with_jails(config: &Config, jails: &Result<Jails>) -> Vec<Problem> {
     let mut found = Vec::new();
     // The server's network files do not apply to a process in another network namespace.
     for vip in config
@@ -85,28 +79,29 @@ pub fn with_jails(config: &Config, jails: &Result<Jails>) -> Vec<Notice> {
             network_files::with_address(vip.address)
                 .iter()
                 .map(escape::path)
-                .map(|file| Notice {
-                    subject: file.clone(),
-                    ..Kind::VipInNetworkFile
-                        .notice(format!("{file} gives this node the VIP {} at every boot", vip.address))
+                .map(|file| {
+                    let summary = format!("{file} gives this node the VIP {} at every boot", vip.address);
+                    Problem::new(Kind::VipInNetworkFile, summary).about(&file)
                 }),
         );
         if network_files::is_remembered(vip.address) {
-            found.push(Notice {
-                subject: vip.address.to_string(),
-                advice: "Drain that node with `holdfast node drain`, and reboot it.".to_owned(),
-                ..Kind::VipInNetworkFile.notice(format!(
-                    "until the next boot, the network manager gives this node the VIP {} whenever its link comes back",
-                    vip.address
-                ))
-            });
+            let address = vip.address.to_string();
+            let summary = format!(
+                "until the next boot, the network manager gives this node the VIP {address} whenever its link comes back"
+            );
+            let advice = "Drain that node with `holdfast node drain`, and reboot it.";
+            found.push(
+                Problem::new(Kind::VipInNetworkFile, summary)
+                    .about(&address)
+                    .advise(advice),
+            );
         }
     }
     let fault = match jails {
         Ok(jails) => jails.fault(config),
         Err(error) => Some(format!("fail2ban's settings cannot be read: {error:#}")),
     };
-    found.extend(fault.map(|what| Kind::Fail2banUnprepared.notice(what)));
+    found.extend(fault.map(|what| Problem::new(Kind::Fail2banUnprepared, what)));
     found
 }
 

@@ -4,7 +4,7 @@
 //! Some faults show only while the node has the VIP. It remembers those as a standby, because a fault that all nodes
 //! share would otherwise cause failovers for ever.
 
-use holdfast_health::catalog::{Fault, Finding, Kind};
+use holdfast_health::catalog::{Finding, Kind, Problem};
 
 use std::time::Duration;
 
@@ -235,16 +235,16 @@ impl Reachability {
     }
 
     /// Returns why this standby should not take the VIP.
-    pub(super) fn objection(&self) -> Option<Fault> {
+    pub(super) fn objection(&self) -> Option<Problem> {
         let former = self.former_fault.as_ref().map(|fault| {
             let why = format!(
                 "the VIP failed here when this node was active ({}); fix the cause, then run `holdfast clear`",
                 fault.what()
             );
-            Fault::found(fault.finding(Finding::FailedBefore), why)
+            Problem::unlisted(fault.finding(Finding::FailedBefore), why)
         });
-        let link = self.link_problem().map(|why| Fault::found(Finding::LinkDown, why));
-        link.or_else(|| Some(Fault::found(Finding::VipFailed, self.silence()?)))
+        let link = self.link_problem().map(|why| Problem::unlisted(Finding::LinkDown, why));
+        link.or_else(|| Some(Problem::unlisted(Finding::VipFailed, self.silence()?)))
             .or(former)
     }
 }

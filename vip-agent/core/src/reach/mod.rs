@@ -21,7 +21,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use holdfast_config::{Health, ReachTarget};
-use holdfast_health::catalog::Finding;
+use holdfast_health::catalog::{Finding, Problem};
 use holdfast_proto::control::reach_check::State;
 use holdfast_proto::control::{ReachCheck, ReachReport};
 
@@ -234,7 +234,7 @@ impl Reach {
     }
 
     /// Returns what this standby cannot reach, or could not when it was active.
-    pub(super) fn faults_as_standby(&self) -> impl Iterator<Item = holdfast_health::catalog::Fault> {
+    pub(super) fn faults_as_standby(&self) -> impl Iterator<Item = Problem> {
         self.verdict.with_findings()
     }
 

@@ -22,7 +22,7 @@
 
 use std::time::Duration;
 
-use holdfast_health::catalog::{Fault, Finding, Kind};
+use holdfast_health::catalog::{Finding, Kind, Problem};
 use holdfast_proto::control::ReachReport;
 use holdfast_proto::control::reach_check::State;
 
@@ -55,21 +55,21 @@ pub(super) struct Verdict {
     /// A probe passes locally, but fails from the standbys that send it.
     pub fails_from_outside: bool,
     /// The alarms to raise. One that has a finding also counts against this node as a standby.
-    alarms: Vec<Fault>,
+    alarms: Vec<Problem>,
 }
 
 impl Verdict {
-    fn add(&mut self, kind: Kind, subject: &str, what: String) -> &mut Fault {
-        self.alarms.push(Fault::alarm(kind, what).about(subject));
+    fn add(&mut self, kind: Kind, subject: &str, what: String) -> &mut Problem {
+        self.alarms.push(Problem::new(kind, what).about(subject));
         self.alarms.last_mut().expect("it has just been added")
     }
 
     /// Returns the faults that count against a standby, without their alarms, which `raise` reports.
-    pub(super) fn with_findings(&self) -> impl Iterator<Item = Fault> {
+    pub(super) fn with_findings(&self) -> impl Iterator<Item = Problem> {
         let found = self.alarms.iter().filter(|fault| fault.finding.is_some());
-        found.map(|fault| Fault {
-            alarm: None,
-            ..fault.clone()
+        found.cloned().map(|mut fault| {
+            fault.is_listed = false;
+            fault
         })
     }
 
@@ -88,8 +88,8 @@ impl Verdict {
             faults.raise(
                 now,
                 (alarm.kind, &alarm.subject),
-                alarm.what.clone(),
-                alarm.kind.needs_action(),
+                alarm.summary.clone(),
+                alarm.needs_action,
             );
         }
     }

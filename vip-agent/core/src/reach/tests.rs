@@ -188,15 +188,15 @@ impl Model {
     fn reporters(&self, id: &str) -> [bool; 3] {
         self.nodes
             .each_ref()
-            .map(|node| node.raised_faults.iter().any(|raised| raised.fault.kind.id() == id))
+            .map(|node| node.raised_faults.iter().any(|raised| raised.kind.id() == id))
     }
 
     fn alarms(&self, index: usize) -> Vec<&str> {
         let alarms = self.nodes[index]
             .raised_faults
             .iter()
-            .filter(|raised| raised.needs_action());
-        alarms.map(|raised| raised.fault.kind.id()).collect()
+            .filter(|raised| raised.needs_action);
+        alarms.map(|raised| raised.kind.id()).collect()
     }
 }
 
@@ -413,7 +413,7 @@ fn a_standby_without_a_route_objects_even_after_the_active_node_has_died() {
     let expected = "n0 routes 10.9.1.0/24 via 10.0.0.2, but this node routes it via 10.0.0.1";
     let faults = model.nodes[2].reach.faults_as_standby();
     assert_eq!(
-        Vec::from_iter(faults.map(|it| (it.kind.id(), it.finding, it.what))),
+        Vec::from_iter(faults.map(|it| (it.kind.id(), it.finding, it.summary))),
         [("vip-routes-differ", Some(Finding::OtherRoutes), expected.to_owned())]
     );
     model.nodes[2].reach.forget();

@@ -163,10 +163,10 @@ impl Node {
                 stage: Stage::Begin(verb),
             });
         }
-        for fault in self.raised_faults.iter().map(|raised| &raised.fault) {
+        for fault in self.raised_faults.iter() {
             if fault.kind == Kind::UnitRestarted {
                 let unit = if fault.subject == "pbx" { PBX } else { DATABASE };
-                self.events[unit].insert(fault.alarm.as_ref().unwrap().since_unix_ms);
+                self.events[unit].insert(fault.since);
             }
         }
     }

@@ -11,7 +11,7 @@ use std::{fs, io};
 use holdfast_config::binds::{Mounts, detach, detach_dead, resolve_parent, write_list};
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Unit, UnitControl, link_target};
-use holdfast_health::catalog::Fault;
+use holdfast_health::catalog::Problem;
 use holdfast_system::safe_path::RootedPath;
 use parking_lot::Mutex;
 use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_bind, mount_change, unmount};
@@ -114,7 +114,7 @@ impl Binds {
     }
 
     /// Brings the mounts up to date, and returns what has failed, by unit.
-    pub(crate) async fn reconcile(self: &Arc<Self>) -> Vec<(String, Fault)> {
+    pub(crate) async fn reconcile(self: &Arc<Self>) -> Vec<(String, Problem)> {
         let this = self.clone();
         off_runtime(move || Ok(this.reconcile_blocking()))
             .await
@@ -122,7 +122,7 @@ impl Binds {
     }
 
     /// Detaches the dead binds once the node is fenced, or mounts the missing ones while the mount is writable.
-    fn reconcile_blocking(&self) -> Vec<(String, Fault)> {
+    fn reconcile_blocking(&self) -> Vec<(String, Problem)> {
         let mut problems = Vec::new();
         if self.cluster.mandate().is_fenced && !self.binds_of(|_| true).is_empty() {
             let _changing = self.changing.lock();

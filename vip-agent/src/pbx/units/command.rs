@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use holdfast_config::{Unit, UnitControl};
-use holdfast_health::catalog::Fault;
+use holdfast_health::catalog::Problem;
 use tracing::info;
 use vip_agent_core::{Observation, Reported, Seen, Verb};
 
@@ -224,7 +224,7 @@ impl UnitKind for Command {
         Ok(self.sandbox.cgroup.occupied().map(|cgroup| vec![cgroup]))
     }
 
-    fn problems(&self) -> Vec<Fault> {
+    fn problems(&self) -> Vec<Problem> {
         if self.has_kill_command() {
             return Vec::new();
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use holdfast_config::{Unit, UnitControl};
-use holdfast_health::catalog::Fault;
+use holdfast_health::catalog::Problem;
 use holdfast_health::status::parity::OpenFiles;
 use rustix::process::{Resource, getrlimit};
 use vip_agent_core::{Ends, Event, Intervention, Observation, Seen, Verb};
@@ -107,7 +107,7 @@ pub(super) trait UnitKind: Send + Sync {
     }
 
     /// Returns the faults of the unit's set-up. This may block.
-    fn problems(&self) -> Vec<Fault> {
+    fn problems(&self) -> Vec<Problem> {
         Vec::new()
     }
 

@@ -34,7 +34,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use holdfast_health::catalog::{Fault, Kind};
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_proto::control::Calls;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -54,8 +54,8 @@ pub(crate) use systemd::{DropIns, Systemd, certbot};
 use kind::Reporter;
 use sandbox::Sandbox;
 
-pub(crate) fn misconfigured(what: String, advice: impl Into<String>) -> Fault {
-    Fault::alarm(Kind::UnitMisconfigured, what).advise(advice)
+pub(crate) fn misconfigured(what: String, advice: impl Into<String>) -> Problem {
+    Problem::new(Kind::UnitMisconfigured, what).advise(advice)
 }
 
 /// What this node's units share outside the mount.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use holdfast_health::catalog::Fault;
+use holdfast_health::catalog::Problem;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -124,7 +124,7 @@ impl Ownership {
     }
 
     /// Reports a unit that used to run in its cgroup and was not recognised after a start by hand.
-    pub(super) fn problem(&self, unit: &str) -> Option<Fault> {
+    pub(super) fn problem(&self, unit: &str) -> Option<Problem> {
         (self.runs_outside() && self.reclaimer.try_lock().is_some_and(|reclaimer| reclaimer.knows_processes())).then(|| {
             misconfigured(
                 format!("unit {unit} runs outside its cgroup, so it cannot be frozen, and only its `stop` command can fence it"),

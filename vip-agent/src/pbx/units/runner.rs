@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_config::Unit;
-use holdfast_health::catalog::Fault;
+use holdfast_health::catalog::Problem;
 use holdfast_health::status::parity::OpenFiles;
 use holdfast_system::processes::Process;
 use parking_lot::Mutex;
@@ -75,7 +75,7 @@ impl Runner {
         self.kind.as_compose()
     }
 
-    pub(crate) fn problems(&self) -> Vec<Fault> {
+    pub(crate) fn problems(&self) -> Vec<Problem> {
         self.kind.problems()
     }
 

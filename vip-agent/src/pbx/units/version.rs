@@ -19,7 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use holdfast_config::{Unit, UnitControl};
-use holdfast_health::catalog::{Fault, Kind};
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::Record;
 use holdfast_proto::control::DataVersion;
 use parking_lot::Mutex;
@@ -290,7 +290,7 @@ impl Version {
             if !is_upgrading {
                 found
                     .problems
-                    .push(Fault::alarm(Kind::VersionDiffers, what).advise(advice));
+                    .push(Problem::new(Kind::VersionDiffers, what).advise(advice));
             }
             if can_accept {
                 found.versions.push(own);

@@ -8,11 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_proto::control::{Notice, Orders};
+use holdfast_proto::control::Orders;
 use serde::{Deserialize, Serialize};
 
 use super::{Clears, read, to_json};
-use crate::catalog::Kind;
+use crate::catalog::{Kind, Problem};
 use crate::status::keys::Key;
 use crate::status::words;
 
@@ -105,7 +105,7 @@ pub fn awaits_ports(orders: &Orders, node: &str) -> bool {
 }
 
 /// Returns the alarm of this active node about its missing ports.
-pub fn missing_ports(orders: &Orders, node: &str) -> Option<Notice> {
+pub fn missing_ports(orders: &Orders, node: &str) -> Option<Problem> {
     let record = read::<Record>(orders, Key::Ports).filter(|record| record.node == node)?;
     let ports: Vec<String> = record.missing.iter().map(u32::to_string).collect();
     let noun = match ports.len() {
@@ -113,10 +113,13 @@ pub fn missing_ports(orders: &Orders, node: &str) -> Option<Notice> {
         1 => "port",
         _ => "ports",
     };
-    Some(Kind::PortMissing.notice(format!(
-        "the PBX does not listen on TCP {noun} {}, as it did before it moved",
-        words::list(&ports)
-    )))
+    Some(Problem::new(
+        Kind::PortMissing,
+        format!(
+            "the PBX does not listen on TCP {noun} {}, as it did before it moved",
+            words::list(&ports)
+        ),
+    ))
 }
 
 #[cfg(test)]
@@ -144,7 +147,7 @@ mod tests {
                     }
                 }
             }
-            missing_ports(&self.orders, active).map(|notice| notice.what)
+            missing_ports(&self.orders, active).map(|problem| problem.summary)
         }
     }
 

@@ -10,12 +10,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_proto::control::{Notice, Orders};
+use holdfast_proto::control::Orders;
 use serde::{Deserialize, Serialize};
 
 use super::settings::{Difference, Server, Settings};
 use super::{Clears, read, to_json};
-use crate::catalog::Kind;
+use crate::catalog::{Kind, Problem};
 use crate::status::keys::Key;
 
 /// A server that boots gets its addresses one by one, and an operator changes one server after the other.
@@ -112,7 +112,7 @@ impl ServerWatch {
     }
 
     /// Returns the one alarm about all differences of this node.
-    pub fn notice(&self, is_active: bool) -> Option<Notice> {
+    pub fn problem(&self, is_active: bool) -> Option<Problem> {
         if self.alarms.is_empty() {
             return None;
         }
@@ -122,10 +122,7 @@ impl ServerWatch {
             advice.push("The PBX may need a restart afterwards.");
         }
         advice.push("If this does not matter to callers, accept it with `holdfast clear`.");
-        Some(Notice {
-            advice: advice.join(" "),
-            ..Kind::ServerDiffers.notice(clauses.join("; "))
-        })
+        Some(Problem::new(Kind::ServerDiffers, clauses.join("; ")).advise(advice.join(" ")))
     }
 }
 
@@ -159,7 +156,7 @@ mod tests {
                     write(&mut self.orders, Key::Server(node), value);
                 }
             }
-            [0, 1].map(|index| self.watches[index].notice(false).map(|notice| notice.what))
+            [0, 1].map(|index| self.watches[index].problem(false).map(|problem| problem.summary))
         }
 
         fn alarmed(&mut self) -> [bool; 2] {

@@ -19,7 +19,7 @@ fn describe(mut scene: Scene, text: &mut String) {
     for it in &assessment.problems {
         let (mark, node) = (if it.needs_action { '!' } else { '-' }, it.node.as_deref());
         let (severity, node) = (it.severity.as_str(), node.unwrap_or("all"));
-        writeln!(text, "    {mark} {severity} {} on {node}: {}", it.id, it.summary).unwrap();
+        writeln!(text, "    {mark} {severity} {} on {node}: {}", it.id(), it.summary).unwrap();
     }
 }
 

@@ -63,10 +63,10 @@ impl SyncFiles {
         // Compose files that may be older than the data must not replace those of the other nodes.
         if !self.force {
             let surveyed = surveyed_status(&Daemon::connect(config.socket.clone()).await?).await?;
-            if let Some(alarm) = super::active_agent(&surveyed).and_then(outdated_files) {
+            if let Some(problem) = super::active_agent(&surveyed).and_then(outdated_files) {
                 bail!(escape::printable(&format!(
                     "{}. {} Nothing was changed",
-                    alarm.what, alarm.advice
+                    problem.summary, problem.advice
                 )));
             }
         }

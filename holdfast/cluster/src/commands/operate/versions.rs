@@ -9,7 +9,7 @@ use crate::client::Daemon;
 use crate::error::{Error, Result};
 use crate::procedure::upgrade::{self, accept};
 use clap::Args;
-use holdfast_health::catalog::Kind;
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::Key;
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::control::ClusterStatus;
@@ -42,8 +42,8 @@ impl Accept {
         say(&printable(&format!(
             "The data has version {name}, and no node starts another one."
         )))?;
-        let was_unfinished = active_agent(&before)
-            .is_some_and(|agent| agent.notices.iter().any(|notice| notice.id == Kind::UpgradeUnfinished));
+        let was_unfinished =
+            active_agent(&before).is_some_and(|agent| Problem::find(&agent.notices, Kind::UpgradeUnfinished).is_some());
         if Cluster::of(&before).in_force(Key::Stop).is_some() {
             say("The PBX stays stopped until `holdfast pbx start`.")
         } else if was_unfinished {

@@ -6,7 +6,7 @@ use crate::client::Daemon;
 use crate::client::outcome::{State, Waiter};
 use anyhow::{Result, ensure};
 use clap::Subcommand;
-use holdfast_health::catalog::Kind;
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::Key;
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::control::AgentReport;
@@ -27,7 +27,7 @@ pub enum Vip {
 impl Vip {
     pub fn run(self) -> Result<()> {
         let Self::Take(target) = self;
-        let waits = |agent: &AgentReport| agent.notices.iter().any(|notice| notice.id == Kind::VipInUse);
+        let waits = |agent: &AgentReport| Problem::find(&agent.notices, Kind::VipInUse).is_some();
         let is_taken = |cluster: &Cluster<'_>| {
             State::once(
                 active_agent(cluster.status).is_some_and(|agent| agent.vip_held && !waits(agent)),

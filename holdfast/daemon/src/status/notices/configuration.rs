@@ -1,4 +1,4 @@
-//! Notices about the configuration, the certificates and the clock.
+//! Problems with the configuration, the certificates and the clock.
 
 use holdfast_config::summary;
 use holdfast_config::tls_files::End;
@@ -9,14 +9,14 @@ use holdfast_proto::control::Members;
 use holdfast_system::clock::unix_ms;
 use holdfast_system::escape;
 
-use super::Notices;
+use super::Problems;
 use crate::status::clocks;
 
 /// A certificate is reported this long before it expires.
 const WARN_DAYS: i64 = 30;
 const DAY_S: i64 = 24 * 60 * 60;
 
-impl Notices<'_> {
+impl Problems<'_> {
     pub(super) fn configuration(&mut self) {
         self.files();
         self.pending_edits();
@@ -33,7 +33,7 @@ impl Notices<'_> {
         let live = &self.sources.local.live;
         if let Some((why, since)) = live.fault() {
             let what = format!("the configuration on disk is not in use: {why}");
-            self.raise(Kind::ConfigInvalid, what).since_unix_ms = since;
+            self.raise(Kind::ConfigInvalid, what).since = since;
         }
         if let Some(why) = self.sources.installer.fault() {
             self.raise(
@@ -43,7 +43,7 @@ impl Notices<'_> {
         }
         if let Some((why, since)) = live.adoption_fault() {
             let what = format!("it cannot adopt the newer node addresses of its peers: {why}");
-            self.raise(Kind::MembershipNotAdopted, what).since_unix_ms = since;
+            self.raise(Kind::MembershipNotAdopted, what).since = since;
         }
         let current = live.current();
         if let Some(wanted) = current.pending_move() {

@@ -1,4 +1,4 @@
-//! Notices about stores that disagree.
+//! Problems with stores that disagree.
 
 use holdfast_health::catalog::Kind;
 use holdfast_proto::relation::Summary;
@@ -6,9 +6,9 @@ use holdfast_replicator::node::{Period, Relation};
 use holdfast_replicator::{Conflict, NodeId};
 use holdfast_system::clock::Clock;
 
-use super::Notices;
+use super::Problems;
 
-impl Notices<'_> {
+impl Problems<'_> {
     pub(super) fn conflicts(&mut self) {
         let (local, peers) = (&self.sources.local, &self.sources.peers);
         let name = |id: NodeId| local.name_of(id.0);
@@ -45,8 +45,9 @@ impl Notices<'_> {
                     let advice = "Nothing is overwritten. Save the data of the side that does not serve with `holdfast \
                                   export` before you empty its store. See \"Two sides have different data\" in \
                                   docs/troubleshooting.md.";
-                    let notice = self.advise(Kind::StoreChanged, what, advice);
-                    (notice.subject, notice.serious) = (peer, !has_leader);
+                    let problem = self.advise(Kind::StoreChanged, what, advice);
+                    problem.subject = peer;
+                    problem.needs_action = !has_leader;
                 }
                 Conflict::StoreChanged(peer) => {
                     let peer = name(peer);
@@ -56,8 +57,9 @@ impl Notices<'_> {
                          {peer} or its volume is not mounted, stop holdfast there and fix that. Never restore an old store. \
                          If {peer} is the active node, see \"Two sides have different data\" in docs/troubleshooting.md."
                     );
-                    let notice = self.advise(Kind::StoreChanged, what, advice);
-                    (notice.subject, notice.serious) = (peer, !has_leader);
+                    let problem = self.advise(Kind::StoreChanged, what, advice);
+                    problem.subject = peer;
+                    problem.needs_action = !has_leader;
                 }
                 Conflict::Stranded { holder, winner, period } => self.stranded(name(holder), &name(winner), period),
                 Conflict::StrandedOnFormer(node, period) => {

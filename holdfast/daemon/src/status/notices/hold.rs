@@ -1,4 +1,4 @@
-//! The notices of an active node whose role is suspended: why it waits, and for how long.
+//! The problems of an active node whose role is suspended: why it waits, and for how long.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -8,9 +8,9 @@ use holdfast_proto::control::NodeStatus;
 use holdfast_replicator::node::view::View;
 use holdfast_system::clock::unix_ms;
 
-use super::Notices;
+use super::Problems;
 
-impl Notices<'_> {
+impl Problems<'_> {
     pub(super) fn suspension(&mut self, until_ms: u64) {
         let left_ms = until_ms.saturating_sub(self.now_ms);
         let left = format!("{} s", left_ms.div_ceil(1000));

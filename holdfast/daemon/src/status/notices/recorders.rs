@@ -7,9 +7,9 @@ use holdfast_storage::meta::key;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::overlay::Known;
 
-use super::Notices;
+use super::Problems;
 
-impl Notices<'_> {
+impl Problems<'_> {
     pub(super) fn recorders(&mut self) {
         let local = &self.sources.local;
         // Only the overlay is searched. The status must not wait for the disk, and the inode of a file that is being

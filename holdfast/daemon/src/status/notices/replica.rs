@@ -1,4 +1,4 @@
-//! Notices about the stores and disks of this node and its peers.
+//! Problems with the stores and disks of this node and its peers.
 
 use holdfast_health::catalog::Kind;
 use holdfast_health::status::words;
@@ -6,9 +6,9 @@ use holdfast_replicator::node::disk_health::Fault;
 use holdfast_replicator::resync::{Failure, ResyncError};
 use holdfast_system::clock::unix_ms;
 
-use super::Notices;
+use super::Problems;
 
-impl Notices<'_> {
+impl Problems<'_> {
     pub(super) fn replica(&mut self) {
         self.conflicts();
         self.store();
@@ -113,9 +113,9 @@ impl Notices<'_> {
                 }
                 _ => trouble.fault.to_string(),
             };
-            let notice = self.advise(id, what, advice);
-            notice.since_unix_ms = unix_ms().saturating_sub(trouble.for_ms);
-            notice.serious = trouble.fault != Fault::Mending;
+            let problem = self.advise(id, what, advice);
+            problem.since = unix_ms().saturating_sub(trouble.for_ms);
+            problem.needs_action = trouble.fault != Fault::Mending;
         }
         if self.serves() && self.view.full {
             let what = "new writes fail with \"no space left\": its disk, or that of both standbys, is below the reserve of \
@@ -160,7 +160,7 @@ impl Notices<'_> {
                  with `holdfast clear`.",
                 sources.changed_files.dropped_files(&dropped)
             );
-            self.advise(Kind::UncommittedWritesDropped, what, advice).since_unix_ms = dropped.at_unix_ms;
+            self.advise(Kind::UncommittedWritesDropped, what, advice).since = dropped.at_unix_ms;
         }
         let alone = view
             .durable_alone_ms
@@ -179,7 +179,7 @@ impl Notices<'_> {
                 sources.changed_files.last_changed_files()
             );
             let what = format!("after a crash of several nodes, {how}");
-            self.advise(Kind::UnsyncedWritesLost, what, advice).since_unix_ms = at;
+            self.advise(Kind::UnsyncedWritesLost, what, advice).since = at;
         }
     }
 
@@ -195,14 +195,14 @@ impl Notices<'_> {
             if self.serves() {
                 advice += " Run `holdfast switchover` if a standby is intact.";
             }
-            self.advise(Kind::CorruptBlocks, what, advice).since_unix_ms = damage.left_since_unix_ms;
+            self.advise(Kind::CorruptBlocks, what, advice).since = damage.left_since_unix_ms;
         }
         if damage.repaired > 0 && !sources.register.is_cleared(damage.repaired_unix_ms) {
             let what = format!(
                 "repaired {} from a peer",
                 words::count(damage.repaired, "corrupt block")
             );
-            self.raise(Kind::CorruptionRepaired, what).since_unix_ms = damage.repaired_unix_ms;
+            self.raise(Kind::CorruptionRepaired, what).since = damage.repaired_unix_ms;
         }
         drop(damage);
         if let Some(divergence) = sources.integrity.divergence() {
@@ -210,7 +210,7 @@ impl Notices<'_> {
                 Some(node) => format!("the replica of {node} differs from the other two"),
                 None => "the replicas differ".to_owned(),
             };
-            self.raise(Kind::ReplicasDiffer, what).since_unix_ms = divergence.since_unix_ms;
+            self.raise(Kind::ReplicasDiffer, what).since = divergence.since_unix_ms;
         }
         let trouble = sources.scrubber.message().trouble;
         if !trouble.is_empty() {
@@ -237,7 +237,7 @@ impl Notices<'_> {
                 self.advise(Kind::ResyncBlocked, what, advice).subject = name;
             }
         }
-        // The notice about the corrupt metadata names an unhealthy peer.
+        // The problem about the corrupt metadata names an unhealthy peer.
         if let Some(Failure { node, error }) = sources.offers.refusal()
             && error != ResyncError::UnhealthyPeer
         {
@@ -270,8 +270,9 @@ impl Notices<'_> {
             {
                 let changes = words::count(entries, "change");
                 let what = format!("{name} started without {changes} that it had confirmed to be on its disk");
-                let notice = self.raise(Kind::DiskLostWrites, what);
-                (notice.subject, notice.since_unix_ms) = (name, at);
+                let problem = self.raise(Kind::DiskLostWrites, what);
+                problem.subject = name;
+                problem.since = at;
             }
         }
     }

@@ -1,12 +1,12 @@
-//! Notices about snapshots that ended early, backups and restores.
+//! Problems with snapshots that ended early, backups and restores.
 
-use super::Notices;
+use super::Problems;
 use holdfast_health::catalog::Kind;
 use holdfast_health::status::jobs;
 use holdfast_system::clock::unix_ms;
 use std::sync::atomic::Ordering;
 
-impl Notices<'_> {
+impl Problems<'_> {
     pub(super) fn snapshots(&mut self) {
         let sources = self.sources;
         for ended in sources
@@ -22,8 +22,8 @@ impl Notices<'_> {
         }
         let given = sources.register.current();
         self.found
-            .extend(jobs::failure_notices(&given, &sources.local.node().name));
-        // The remaining notices concern the whole cluster, so only the active node reports them.
+            .extend(jobs::failure_problems(&given, &sources.local.node().name));
+        // The remaining problems concern the whole cluster, so only the active node reports them.
         if !self.serves() {
             return;
         }
@@ -31,8 +31,8 @@ impl Notices<'_> {
             self.raise(Kind::BackupOverdue, what);
         }
         self.found
-            .extend(holdfast_health::status::backups::notices(&given, unix_ms()));
-        let lacks = holdfast_health::status::site::notices(&given, sources.monitor.sends_alerts(), unix_ms());
+            .extend(holdfast_health::status::backups::problems(&given, unix_ms()));
+        let lacks = holdfast_health::status::site::problems(&given, sources.monitor.sends_alerts(), unix_ms());
         self.found.extend(lacks);
         if sources.backup.is_restoring.load(Ordering::Relaxed) {
             let what = "a restore from a backup is unfinished, so no node starts the PBX";

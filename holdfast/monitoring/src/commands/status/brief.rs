@@ -1,8 +1,9 @@
 //! The short form of status, which fits on a console: the verdict, the problems, the nodes and the last backup.
 
 use anstyle::Style;
+use holdfast_health::catalog::Problem;
 use holdfast_health::status::view::{Cluster, Node};
-use holdfast_health::status::{Health, Problem, jobs, words};
+use holdfast_health::status::{Health, jobs, words};
 use holdfast_proto::control::ClusterStatus;
 use holdfast_system::clock::Clock;
 
@@ -76,11 +77,7 @@ fn list(page: &mut Page, problems: &[Problem], explained: usize, listed: usize, 
         } else {
             "  - "
         };
-        let ids = rest
-            .iter()
-            .map(|problem| problem.id.as_str())
-            .collect::<Vec<_>>()
-            .join(", ");
+        let ids = rest.iter().map(Problem::id).collect::<Vec<_>>().join(", ");
         page.cut(mark, &format!("{} more: {ids}", rest.len()), Style::new());
     }
 }

@@ -4,7 +4,7 @@ use comfy_table::{CellAlignment, ColumnConstraint, Table, presets};
 use holdfast_health::status::view::{Cluster, LAG_UNKNOWN, Node};
 use holdfast_health::status::words;
 use holdfast_proto::UnitState;
-use holdfast_proto::control::{CopyProgress, Role};
+use holdfast_proto::control::Role;
 use holdfast_system::escape::printable;
 use textwrap::core::display_width;
 
@@ -64,7 +64,7 @@ fn row(cluster: &Cluster<'_>, node: &Node<'_>) -> [String; 11] {
     let current = |text: &str| if node.reachable { text } else { "-" }.to_owned();
     let amount = match (node.role, &status.copy) {
         (Role::Active | Role::Handover, _) => "-".to_owned(),
-        (_, Some(resync)) => format!("resync {} %", percent(resync)),
+        (_, Some(resync)) => format!("resync {} %", resync.permille / 10),
         _ if status.lag_bytes == LAG_UNKNOWN => "?".to_owned(),
         _ => words::bytes(status.lag_bytes),
     };
@@ -93,14 +93,6 @@ fn row(cluster: &Cluster<'_>, node: &Node<'_>) -> [String; 11] {
         current(mount),
         current(&units(node)),
     ]
-}
-
-/// Returns the progress of a resync. A node that runs an older release reports only how many keys it has compared.
-fn percent(resync: &CopyProgress) -> u64 {
-    match resync.permille {
-        0 => resync.keys.saturating_mul(100) / resync.keys_total.max(resync.keys).max(1),
-        permille => u64::from(permille / 10),
-    }
 }
 
 /// Returns the state that all units share, or how many are healthy. The problems name the others.

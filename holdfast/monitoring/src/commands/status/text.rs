@@ -1,12 +1,13 @@
 //! The long form of status: the verdict, the problems, and then the details.
 
 use anstyle::{AnsiColor, Style};
-use holdfast_health::catalog::Severity;
+use holdfast_health::catalog::{Problem, Severity};
 use holdfast_health::status::backups::{AppendOnly, State as _, verified_unix_ms};
 use holdfast_health::status::intended::is_intended;
+use holdfast_health::status::serving::units_are_healthy;
 use holdfast_health::status::snapshot::{is_readable, last_successes};
 use holdfast_health::status::view::{Cluster, Node, phases};
-use holdfast_health::status::{Assessment, Health, Problem, jobs, words};
+use holdfast_health::status::{Assessment, Health, jobs, words};
 use holdfast_proto::control::{ClusterStatus, Scrub};
 use holdfast_system::clock::Clock;
 
@@ -106,7 +107,7 @@ pub(super) fn summary(problem: &Problem) -> (&'static str, String, Style) {
         Severity::Warning => YELLOW,
         Severity::Critical => RED,
     };
-    (mark, format!("[{}] {}", problem.id, problem.summary), style)
+    (mark, format!("[{}] {}", problem.id(), problem.summary), style)
 }
 
 pub(super) fn problem(page: &mut Page, problem: &Problem, clock: &Clock) {
@@ -192,8 +193,7 @@ fn healthy_runs(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
         let text = match cluster.last_healthy_run(node) {
             None => "never; `holdfast drill --all` proves every node".to_owned(),
             Some((unix_ms, has_changed)) => {
-                let is_now = node.name == cluster.status.active
-                    && node.agent().is_some_and(holdfast_cluster::client::outcome::is_healthy);
+                let is_now = node.name == cluster.status.active && node.agent().is_some_and(units_are_healthy);
                 let when = if is_now { "now".to_owned() } else { clock.at(unix_ms) };
                 when + if has_changed == Some(true) {
                     "; the software has changed since that start"

@@ -108,9 +108,8 @@ function showProblems(problems) {
 
 function healthyRun(node) {
   if (!node.units.length) return [];
-  const isNow = node.role === "active" && node.units.every((unit) => !unit.critical || unit.state === "healthy");
   const last = node.pbx_last_healthy_unix_ms;
-  const when = isNow ? "now" : last ? `${age(Math.max(0, node.unix_ms - last))} ago` : "never";
+  const when = node.pbx_healthy ? "now" : last ? `${age(Math.max(0, node.unix_ms - last))} ago` : "never";
   return [["PBX last healthy", node.software_changed_since ? `${when}, software changed` : when]];
 }
 

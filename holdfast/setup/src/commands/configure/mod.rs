@@ -10,11 +10,11 @@ use holdfast_cluster::client::Daemon;
 use holdfast_cluster::client::nodes::Nodes;
 use holdfast_cluster::error::Result;
 use holdfast_config::{Config, Review};
-use holdfast_health::catalog::Kind;
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::configure::Change;
 use holdfast_proto::configure::coordinator_client::CoordinatorClient;
-use holdfast_proto::control::{ClusterStatus, Notice};
+use holdfast_proto::control::ClusterStatus;
 use holdfast_system::escape::printable;
 use tonic::transport::Channel;
 
@@ -48,11 +48,11 @@ fn status_for_change(config: &Config) -> anyhow::Result<ClusterStatus> {
             node.reachable,
             "{name} does not answer. This command needs all three nodes. Nothing was changed"
         );
-        let is_unfinished = |notice: &&Notice| notice.id == Kind::ConfigPending || notice.id == Kind::RestartPending;
-        if let Some(notice) = node.notices().find(is_unfinished) {
+        let is_unfinished = |problem: &Problem| matches!(problem.kind, Kind::ConfigPending | Kind::RestartPending);
+        if let Some(problem) = node.problems().find(is_unfinished) {
             bail!(printable(&format!(
                 "{name}: {}. Finish that first; see `holdfast status`. Nothing was changed",
-                notice.what
+                problem.summary
             )));
         }
     }

@@ -8,7 +8,7 @@ use clap::Args;
 use holdfast_cluster::client::Daemon;
 use holdfast_cluster::error::Error;
 use holdfast_config::Config;
-use holdfast_health::catalog::Kind;
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::places_client::PlacesClient;
 use holdfast_proto::control::{ChangeAnswer, ChangeRequest, Member};
@@ -127,15 +127,12 @@ pub(super) fn change(config: &Config, member: Member, change: Change) -> anyhow:
         // its membership, and the operator may go on to wipe the machine.
         if change != Change::Move {
             let status = daemon.cluster().await?;
-            let mut notices = status
-                .nodes
-                .iter()
-                .flat_map(|view| &view.status)
-                .flat_map(|node| &node.notices);
-            if let Some(notice) =
-                notices.find(|notice| notice.id == Kind::StrandedWrites && notice.subject == member.name)
+            let nodes = status.nodes.iter().flat_map(|view| &view.status);
+            let mut problems = nodes.flat_map(|node| &node.notices).map(Problem::from);
+            if let Some(problem) =
+                problems.find(|problem| problem.kind == Kind::StrandedWrites && problem.subject == member.name)
             {
-                complain(&printable(&format!("WARNING: {}. {}", notice.what, notice.advice)));
+                complain(&printable(&format!("WARNING: {}. {}", problem.summary, problem.advice)));
             }
         }
         let mut client = PlacesClient::new(daemon.channel());

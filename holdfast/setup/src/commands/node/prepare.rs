@@ -53,7 +53,7 @@ impl Prepare {
         lines.extend(
             survey::of_server(&config)
                 .iter()
-                .map(|notice| format!("WARNING: {}. {}", notice.what, notice.advice)),
+                .map(|problem| format!("WARNING: {}. {}", problem.summary, problem.advice)),
         );
         if lines.is_empty() && !has_opened {
             lines.push("This server needs no change.".to_owned());

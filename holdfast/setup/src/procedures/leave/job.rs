@@ -255,24 +255,21 @@ impl Job {
             .iter()
             .filter(|node| node.reachable && node.name != status.asked)
         {
-            let files = peer.notices().filter(|notice| notice.id == Kind::VipInNetworkFile);
-            found.extend(files.map(|notice| format!("{}: {}. Remove it there", peer.name, notice.what)));
+            let files = peer.problems().filter(|problem| problem.kind == Kind::VipInNetworkFile);
+            found.extend(files.map(|problem| format!("{}: {}. Remove it there", peer.name, problem.summary)));
         }
         let Some(own) = cluster.asked() else { return Ok(found) };
         // The configuration file must name the directories that are in use, so no change of it may be pending. A PBX
         // that Holdfast would not start is not started here either.
-        let waits = |id: &String| {
-            *id == Kind::ConfigPending
-                || *id == Kind::UpgradeUnfinished
-                || (self.starts_pbx
-                    && [Kind::UnitStopped, Kind::UnitRestarting, Kind::UnitRestartOverdue]
-                        .iter()
-                        .any(|kind| id == kind))
+        let waits = |kind: Kind| match kind {
+            Kind::ConfigPending | Kind::UpgradeUnfinished => true,
+            Kind::UnitStopped | Kind::UnitRestarting | Kind::UnitRestartOverdue => self.starts_pbx,
+            _ => false,
         };
         found.extend(
-            own.notices()
-                .filter(|notice| waits(&notice.id))
-                .map(|notice| format!("{}; see `holdfast status`", notice.what)),
+            own.problems()
+                .filter(|problem| waits(problem.kind))
+                .map(|problem| format!("{}; see `holdfast status`", problem.summary)),
         );
         let images = own.agent().map_or(&[][..], |agent| &agent.images);
         self.tags.clear();

@@ -111,8 +111,8 @@ pub fn standby(cx: &Context<'_>) -> Result<()> {
             "the cluster still runs. Run `holdfast leave` on {active}. Nothing was changed"
         );
         let found = survey::with_jails(&config, &Ok(Jails::default()));
-        if let Some(notice) = found.iter().find(|notice| notice.id == Kind::VipInNetworkFile) {
-            bail!("{}. Remove it there first. Nothing was changed", notice.what);
+        if let Some(problem) = found.iter().find(|problem| problem.kind == Kind::VipInNetworkFile) {
+            bail!("{}. Remove it there first. Nothing was changed", problem.summary);
         }
         cx.confirm(
             "Has another server left with the PBX's data?",

@@ -363,9 +363,7 @@ impl Job {
         let is_back = is_restarted && is_up(&node.status) && node.agent().is_some() && cluster.active().is_some();
         // A cluster that already had a VIP puts new units into effect without a restart. The node may then look
         // restarted although other settings still await one.
-        let is_current = node
-            .notices()
-            .all(|notice| notice.id != holdfast_health::catalog::Kind::ConfigPending);
+        let is_current = node.problem(holdfast_health::catalog::Kind::ConfigPending).is_none();
         Ok(NodeMigration {
             is_in_effect: is_restarted && is_current,
             state: State::once(is_back && is_current, format!("{name} is restarting")),

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use holdfast_health::catalog::{Fault, Kind};
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_system::escape;
 
 use super::Runner;
@@ -20,7 +20,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(30);
 const REPORTED_CHARS: usize = 1000;
 
 impl Runner {
-    pub(crate) async fn watch_check_command(&self, report: impl Fn(Vec<Fault>)) {
+    pub(crate) async fn watch_check_command(&self, report: impl Fn(Vec<Problem>)) {
         let mut ticks_left = 0;
         let mut has_failed = false;
         loop {
@@ -58,7 +58,7 @@ impl Runner {
         }
     }
 
-    fn check_alarm(&self, output: &str) -> Fault {
+    fn check_alarm(&self, output: &str) -> Problem {
         let text: String = output
             .trim()
             .trim_end_matches('.')
@@ -66,7 +66,7 @@ impl Runner {
             .chars()
             .take(REPORTED_CHARS)
             .collect();
-        Fault::alarm(
+        Problem::new(
             Kind::UnitCheckFailed,
             format!("unit {}: {}", self.unit.name, escape::printable(&text)),
         )

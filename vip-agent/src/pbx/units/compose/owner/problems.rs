@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use holdfast_config::compose::Remarks;
-use holdfast_health::catalog::{Fault, Finding, Kind};
+use holdfast_health::catalog::{Finding, Kind, Problem};
 use holdfast_health::status::words;
 
 use super::{Owner, Poll, Since, Step, catch_failure};
@@ -17,7 +17,7 @@ use crate::pbx::units::misconfigured;
 impl Owner {
     /// Returns the faults of the file, of the service names in the settings, and of the volumes. On the active node, it
     /// also examines the containers that run.
-    pub(super) fn problems(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Vec<Fault>> {
+    pub(super) fn problems(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Vec<Problem>> {
         let (settings, unit, mut problems) = (step.settings, step.unit(), Vec::new());
         let file = settings.compose.file.display();
         if let Some(why) = &self.file.error {
@@ -75,7 +75,7 @@ impl Owner {
         step: &Step<'_>,
         project: &Project,
         running: &[(&String, &Container)],
-    ) -> Vec<Fault> {
+    ) -> Vec<Problem> {
         let (unit, file, mut problems) = (step.unit(), step.settings.compose.file.display(), Vec::new());
         let started = self.handover.started.as_deref().unwrap_or(project);
         if started.services.keys().ne(project.services.keys()) {
@@ -121,7 +121,7 @@ impl Owner {
     }
 
     /// Reports data that is kept outside the mount, and settings that Holdfast treats differently from Compose.
-    fn remarks(&mut self, step: &mut Step<'_>, running: &[(&String, &Container)], since: Since) -> Poll<Vec<Fault>> {
+    fn remarks(&mut self, step: &mut Step<'_>, running: &[(&String, &Container)], since: Since) -> Poll<Vec<Problem>> {
         let mut remarks: Remarks = self
             .ledger
             .ask(step, Call::Review(self.file.text.clone()), since.number)?;
@@ -138,13 +138,13 @@ impl Owner {
         let (unit, mut problems) = (step.unit(), Vec::new());
         if !remarks.local_data.is_empty() {
             let locations = words::list(&Vec::from_iter(remarks.local_data));
-            problems.push(Fault::alarm(
+            problems.push(Problem::new(
                 Kind::UnitLocalData,
                 format!("unit {unit} keeps data outside the mount, in {locations}"),
             ));
         }
         if !remarks.differences.is_empty() {
-            problems.push(Fault::alarm(
+            problems.push(Problem::new(
                 Kind::ComposeDiffers,
                 format!("in unit {unit}, {}", remarks.differences.join("; ")),
             ));

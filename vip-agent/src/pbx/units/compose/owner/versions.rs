@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_health::catalog::{Fault, Kind};
+use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::Record;
 use holdfast_proto::control::{DataVersion, RecordedImage};
 use holdfast_system::docker::COPY_REPOSITORY;
@@ -86,7 +86,7 @@ impl Owner {
     }
 
     /// Explains why a start by hand has failed.
-    fn report_refusal(&self, step: &Step<'_>, pins: &Pins) -> Option<Fault> {
+    fn report_refusal(&self, step: &Step<'_>, pins: &Pins) -> Option<Problem> {
         let refused = self.images.refused.as_ref();
         let refused = refused.filter(|pin| pins.is_outdated(&pin.content))?;
         let what = format!(
@@ -97,7 +97,7 @@ impl Owner {
         );
         let advice = "Run `holdfast pbx start`, which uses the data's image. If you have put the older data back, run \
                       `holdfast pbx accept` first.";
-        Some(Fault::alarm(Kind::VersionDiffers, what).advise(advice))
+        Some(Problem::new(Kind::VersionDiffers, what).advise(advice))
     }
 
     /// Gives the recorded image its name if no image has that name, or on a standby if the previous image has it. A
@@ -301,7 +301,7 @@ impl Owner {
         };
         found
             .problems
-            .push(Fault::alarm(Kind::VersionDiffers, what).advise(advice));
+            .push(Problem::new(Kind::VersionDiffers, what).advise(advice));
         let mut accepted = Pins::clone(&pins);
         accepted.change_to(services, step.now.unix.0);
         accepted.files.upgrade(&self.file.files.digest, &step.mandate.node);

@@ -253,14 +253,8 @@ async fn upgrades_leave_the_previous_copy_and_an_old_file_is_reported() {
     assert_eq!([images(0), images(1)], ["db 1 2 3 4 5", "db 1 2 4 5"]);
     let advice = |world: &World| {
         let problems = &world.agent(1).surveyed.lock().problems;
-        Some(
-            problems
-                .iter()
-                .find(|fault| fault.kind == Kind::VersionDiffers)?
-                .alarm
-                .clone()?
-                .advice,
-        )
+        let problem = problems.iter().find(|problem| problem.kind == Kind::VersionDiffers)?;
+        Some(problem.advice.clone())
     };
     assert!(advice(&world).unwrap().contains("`holdfast pbx sync --force` on n0"));
     for (file, is_outdated) in [("1, edited", true), ("5", false), ("5, edited", false), ("4", true)] {

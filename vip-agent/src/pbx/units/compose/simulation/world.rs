@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use holdfast_fake_docker::Docker;
-use holdfast_health::catalog::{Finding, Kind};
+use holdfast_health::catalog::{Finding, Kind, Problem};
 use holdfast_proto::control::{LeaseFacts, Role};
 use holdfast_system::docker::{COPY_REPOSITORY, ImageContent};
 use parking_lot::Mutex;
@@ -254,10 +254,10 @@ impl World {
         agent.handle(Event::Facts(Facts::new(&facts, BootMs(now))));
         let mut report = role_report(&agent.core, node.machine.now());
         report.records.extend(agent.cluster.changed_records());
-        self.has_seen_fault |= report.notices.iter().any(|notice| notice.id == Kind::UnitRestarted);
+        self.has_seen_fault |= Problem::find(&report.notices, Kind::UnitRestarted).is_some();
         let mut faults = agent.core.faults(node.machine.now()).into_iter();
         if let Some(fault) = faults.find(|fault| fault.finding == Some(Finding::PbxFailed)) {
-            self.failure.get_or_insert(fault.what);
+            self.failure.get_or_insert(fault.summary);
         }
         if is_active {
             self.record(report.records);
