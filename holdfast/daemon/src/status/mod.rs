@@ -3,8 +3,9 @@
 
 mod changed_files;
 mod clocks;
+mod findings;
 mod links;
-mod notices;
+mod problems;
 
 pub(crate) use changed_files::ChangedFiles;
 
@@ -25,7 +26,7 @@ use holdfast_cluster::node::sync::blocking;
 use holdfast_health::catalog::Problem;
 use holdfast_health::status::{Assessment, assess, correct_readiness};
 use holdfast_monitoring::Monitor;
-use holdfast_monitoring::events::notice_log::Logged;
+use holdfast_monitoring::events::problem_log::Logged;
 use holdfast_monitoring::onsets::Onsets;
 use holdfast_proto::control::{ClusterStatus, NodeStatus, Notice, PeerView, Role};
 use holdfast_recordings::service::Sessions;
@@ -88,9 +89,9 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
     let accounts = reported.accounts.clone();
     drop(reported);
     let role = view.reported_role();
-    let findings = notices::findings(sources, &view, agent.as_ref());
+    let findings = findings::of(sources, &view, agent.as_ref());
     let why_unmounted = mount_fault.as_ref().map(|(why, _)| why.as_str());
-    let cannot_because = notices::cannot_take_over(sources, &view, findings, agent.as_ref(), why_unmounted);
+    let cannot_because = findings::cannot_take_over(sources, &view, findings, agent.as_ref(), why_unmounted);
     let pbx_jails = sources.server.lock().pbx_jails.clone();
     let trust = sources.integrity.trust();
     // This is read before the problems, so that a status in which the ports have been compared also has their problem.
@@ -102,7 +103,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         .timeline
         .lock()
         .log_lasts_s(sources.local.handle.log_bytes());
-    let problems = notices::of(sources, &view, agent.as_ref(), mount_fault, agent_gone, now);
+    let problems = problems::of(sources, &view, agent.as_ref(), mount_fault, agent_gone, now);
     let mut status = NodeStatus {
         awaits_ports,
         log_lasts_s,
@@ -161,7 +162,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         scrub: Some(sources.scrubber.message()),
         recordings: sources.recordings.status(),
         links: links::of(sources, &view, now),
-        log_lines_dropped: notices::log_lines_dropped(agent.as_ref()),
+        log_lines_dropped: problems::log_lines_dropped(agent.as_ref()),
         agent,
         // Release 0.5.0 takes a peer without these flags for an older one.
         guards_restores: true,

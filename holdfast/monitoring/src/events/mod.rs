@@ -6,8 +6,8 @@
 mod event;
 pub mod file;
 pub(crate) mod journal;
-pub mod notice_log;
 pub(crate) mod own_node;
+pub mod problem_log;
 pub(crate) mod problems;
 
 pub mod time;

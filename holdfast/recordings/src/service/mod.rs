@@ -9,8 +9,8 @@ mod census;
 mod confirmed;
 mod expiry;
 pub mod grpc;
-mod notices;
 pub mod preview;
+mod problems;
 mod purge;
 mod retention;
 mod sharing;
@@ -186,8 +186,8 @@ impl Sessions {
     pub fn problems(&self, is_cleared: impl Fn(u64) -> bool) -> Vec<Problem> {
         let facts = self
             .current()
-            .map(|session| notices::Facts::of(&*session, self.retention_inputs.confirmed.waiting_keys()));
-        facts.map_or_else(Vec::new, |facts| notices::problems(facts, is_cleared))
+            .map(|session| problems::Facts::of(&*session, self.retention_inputs.confirmed.waiting_keys()));
+        facts.map_or_else(Vec::new, |facts| problems::problems(facts, is_cleared))
     }
 }
 

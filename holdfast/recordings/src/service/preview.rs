@@ -112,7 +112,7 @@ fn describe_coverage(session: &Session, settings: &Settings) -> Result<Vec<Strin
             words::count(removed, "file")
         );
         if protected_files > 0 {
-            note += &format!(" {}.", super::notices::describe_protected(protected_files, settings));
+            note += &format!(" {}.", super::problems::describe_protected(protected_files, settings));
         }
         notes.push(note);
     }

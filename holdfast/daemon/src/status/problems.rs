@@ -4,7 +4,6 @@
 mod configuration;
 mod conflicts;
 mod hold;
-mod readiness;
 mod recorders;
 mod replica;
 mod snapshots;
@@ -20,8 +19,6 @@ use holdfast_system::clock::unix_ms;
 use holdfast_system::escape;
 
 use crate::status::Sources;
-
-pub(crate) use readiness::{cannot_take_over, findings};
 
 /// A past event is reported for a day, or until `holdfast clear`.
 const KEPT_MS: u64 = 24 * 60 * 60 * 1000;

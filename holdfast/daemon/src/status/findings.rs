@@ -15,7 +15,7 @@ use holdfast_replicator::node::view::View;
 use crate::status::Sources;
 
 /// Returns this node's findings.
-pub(crate) fn findings(sources: &Sources, view: &View, agent: Option<&AgentReport>) -> Findings {
+pub(super) fn of(sources: &Sources, view: &View, agent: Option<&AgentReport>) -> Findings {
     // The survivor is the node that has served alone after `holdfast recover --alone`.
     let joins_survivor = view.survivor.is_some_and(|id| id != sources.local.id().0);
     let findings = (view.findings)
@@ -40,7 +40,7 @@ fn resync_source(sources: &Sources) -> Option<String> {
 }
 
 /// Returns the clauses that describe these findings. `mount_fault` says why the last attempt to mount has failed.
-pub(crate) fn cannot_take_over(
+pub(super) fn cannot_take_over(
     sources: &Sources,
     view: &View,
     findings: Findings,
