@@ -1,10 +1,19 @@
-//! Creates the directories that lead to a copy, so that they are no more open than those that lead to the original.
+//! Lists directories, and creates those that lead to a copy so that they are no more open than the original's.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::safe_path::RootedPath;
+
+/// Returns the paths of a directory's entries, or nothing if it cannot be read.
+pub fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    std::fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+}
 
 /// Creates `copy` and the missing directories above it. Each gets the owner and the mode of the directory that lies as
 /// far above `original`. Where that does not exist, it belongs to root and everybody may enter it.

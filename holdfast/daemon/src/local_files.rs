@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status};
 
 use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::peers::admit;
-use holdfast_cluster::node::sync::blocking;
+use holdfast_cluster::node::sync::{answer, blocking};
 
 const EVERY: Duration = Duration::from_secs(1);
 /// The minimum pause between two scans of a directory. It is longer on the active node, where the bind covers the local
@@ -143,10 +143,7 @@ impl LocalFilesService {
     ) -> Result<Response<A>, Status> {
         admit(&self.local.live, &request)?;
         let this = self.clone();
-        let answer = blocking(move || work(&this, request.into_inner())).await?;
-        answer
-            .map(Response::new)
-            .map_err(|error| Status::failed_precondition(error.to_string()))
+        answer(move || Ok(work(&this, request.into_inner())?)).await
     }
 }
 

@@ -21,14 +21,6 @@ use holdfast_cluster::client::outcome::Show;
 
 pub const CONFIG: &str = "holdfast.toml";
 
-pub fn file(path: &str, mode: u32, contents: impl Into<Vec<u8>>) -> SharedFile {
-    SharedFile {
-        path: path.to_owned(),
-        mode,
-        contents: contents.into(),
-    }
-}
-
 /// Creates the directory, and keeps a second `setup` or `join` out of it until the result is dropped.
 #[expect(
     clippy::disallowed_methods,
@@ -61,17 +53,13 @@ pub fn refuse_existing(into: &Path) -> Result<()> {
 
 /// Writes the files into the directory, and returns the loaded configuration. If that is not valid or `check` fails, it
 /// removes the files that it has written.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "it is in the configuration or the installation"
-)]
 pub fn write(into: &Path, all: &[SharedFile], check: impl FnOnce(&Config) -> Result<()>) -> Result<Config> {
-    let mut written = Vec::new();
-    let outcome = files::install(into, all, &mut written).and_then(|()| {
+    let written = files::install(into, all)?;
+    let load = || {
         let config = holdfast_config::load(&into.join(CONFIG))?;
         check(&config).map(|()| config)
-    });
-    outcome.inspect_err(|_| written.iter().rev().for_each(|path| drop(std::fs::remove_file(path))))
+    };
+    load().inspect_err(|_| drop(files::remove(into, &written)))
 }
 
 /// Shows the doctor's warnings, and fails with its findings if the machine cannot be a node.
@@ -172,8 +160,7 @@ pub fn start(config: &Config, with_backups: bool, by_hand: bool, say: Show<'_>) 
         let text = format!("[Unit]\nRequiresMountsFor={:?}\n", config.store.path).replace('%', "%%");
         files::install(
             Path::new("/etc/systemd/system"),
-            &[file("holdfast.service.d/store.conf", 0o644, text)],
-            &mut Vec::new(),
+            &[files::file("holdfast.service.d/store.conf", 0o644, text)],
         )?;
     }
     systemctl::control(&words[1..3], &words[3..]).map_err(|error| anyhow!("{error}\nThe configuration is installed. See `journalctl -u holdfast -u vip-agent`, fix the cause and run `{line}`."))

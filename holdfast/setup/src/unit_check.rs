@@ -21,8 +21,7 @@ fn copy_to_run(config: &Config, future_files: &[SharedFile]) -> Result<TempDir> 
         _ => builder.tempdir(),
     };
     let copy = copy.context("creating a temporary directory for the profile's files")?;
-    let mut written = Vec::new();
-    files::install(copy.path(), future_files, &mut written)?;
+    files::install(copy.path(), future_files)?;
     Ok(copy)
 }
 
@@ -69,13 +68,8 @@ pub fn probe(future: &Config, text: &str, future_files: &[SharedFile], unit: &Un
         let in_copy = copy.path().join(&file.path);
         text = text.replace(&*installed.to_string_lossy(), &in_copy.to_string_lossy());
     }
-    let config = SharedFile {
-        path: "future.toml".to_owned(),
-        mode: 0o600,
-        contents: text.into(),
-    };
-    let mut written = Vec::new();
-    files::install(copy.path(), std::slice::from_ref(&config), &mut written)?;
+    let config = files::file("future.toml", 0o600, text);
+    files::install(copy.path(), std::slice::from_ref(&config))?;
     let mut agent = Program::new(
         std::env::current_exe()?.with_file_name("vip-agent"),
         Limit::Total(unit.health_timeout + ANSWER_WITHIN),

@@ -44,6 +44,14 @@ impl Iterator for Entries {
     }
 }
 
+/// Returns `None` if a call has failed because nothing has its path.
+pub fn unless_missing<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
 /// Makes and shows paths.
 impl RootedPath {
     /// Opens an existing directory as a root. [`resolve`] decides which links in `path` are followed.
@@ -162,10 +170,7 @@ impl RootedPath {
 
     /// Like `metadata`, with `None` if nothing has this path.
     pub fn find(&self) -> io::Result<Option<Metadata>> {
-        match self.metadata() {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            found => found.map(Some),
-        }
+        unless_missing(self.metadata())
     }
 
     pub fn entries(&self) -> io::Result<Entries> {

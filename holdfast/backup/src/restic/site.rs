@@ -4,14 +4,13 @@
 //! It has a description of the server ([`Site`]), a node's configuration, the units' files, and the lists that
 //! `deleted` and `holds` write.
 
-use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_config::recordings::Archive;
-use holdfast_config::{Config, UnitControl, text};
+use holdfast_config::{Config, UnitControl, link_target, text};
 use holdfast_health::status::Record;
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::control::ListClassesRequest;
@@ -24,6 +23,8 @@ use crate::restore::SavedClasses;
 use holdfast_cluster::Observer;
 use holdfast_cluster::client::nodes::Nodes;
 use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
+use holdfast_cluster::server::file_copy::tree::put_entry;
+use holdfast_cluster::server::file_copy::{own_access, put};
 
 /// The name of the site directory, at the top of the backup.
 pub(super) const DIRECTORY: &str = "holdfast-site";
@@ -212,15 +213,8 @@ impl SiteFiles {
     }
 
     fn fill(&self, snapshot: &Path, socket: &Path) -> Result<()> {
-        let write = |path: &Path, contents: &[u8]| {
-            let file = self
-                .directory
-                .join(PathBuf::from_iter(path.strip_prefix("/").unwrap_or(path).components()));
-            file.parent()
-                .iter()
-                .try_for_each(|parent| parent.create_directories(&mut |_| Ok(())))?;
-            file.create_new()?.write_all(contents).and_then(|()| file.node())
-        };
+        let place = |path: &Path| self.directory.join(link_target("".as_ref(), path));
+        let write = |path: &Path, contents: &[u8]| put(&place(path), own_access(0o600), contents);
         let site = block_on(Site::gather(socket))?;
         write(FACTS.as_ref(), &serde_json::to_vec(&site)?)?;
         write(&site.config_file, site.configuration.as_bytes())?;
@@ -231,7 +225,6 @@ impl SiteFiles {
 
         // Copy the units' files from the active node.
         let nodes = Nodes(&config);
-        let mut seen = std::collections::BTreeSet::new();
         for tree in block_on(async { nodes.equipment(nodes.active().await?).await })?.trees {
             for entry in tree
                 .entries
@@ -239,11 +232,7 @@ impl SiteFiles {
                 .filter(|entry| entry.mode & libc::S_IFMT == libc::S_IFREG)
             {
                 let path = Path::new(&tree.path).join(std::ffi::OsStr::from_bytes(&entry.path));
-                if seen.insert(path.clone()) {
-                    let node = write(&path, &entry.contents)?;
-                    node.set_owner(entry.uid, entry.gid)
-                        .and_then(|()| node.set_mode(entry.mode & 0o777))?;
-                }
+                put_entry(&place(&path), entry)?;
             }
         }
         lists.context("listing the recordings, their holds and their deletions")

@@ -16,7 +16,7 @@ use anyhow::{Context, Result, ensure};
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_proto::control::Classes;
 use holdfast_system::escape;
-use holdfast_system::safe_path::{RootedPath, TooDeep, is_too_deep};
+use holdfast_system::safe_path::{RootedPath, TooDeep, is_too_deep, unless_missing};
 use rustix::fs::{OFlags, RenameFlags};
 
 use super::{Action, DATABASE_MARKERS, Extent, Plan, Selection, aside};
@@ -288,7 +288,7 @@ impl Comparison<'_> {
         let mut excluded = plan.untouched.clone();
         excluded.insert(SET_ASIDE.into());
         for path in &plan.empty {
-            let created = unless_gone(aside::copy_directory(self.mount, restore, path));
+            let created = unless_missing(aside::copy_directory(self.mount, restore, path));
             created.with_context(|| format!("setting {} aside", escape::path(path)))?;
         }
         for (action, path) in &plan.steps {
@@ -297,7 +297,7 @@ impl Comparison<'_> {
                 Action::Add => {}
                 Action::Keep => drop(excluded.insert(path.clone())),
                 Action::Replace | Action::Delete => {
-                    let moved = unless_gone(aside::move_file(self.mount, restore, &live));
+                    let moved = unless_missing(aside::move_file(self.mount, restore, &live));
                     moved.with_context(|| format!("setting {} aside", escape::path(path)))?;
                 }
                 Action::Rename => {
@@ -359,19 +359,16 @@ fn entries(path: &RootedPath, meta: Option<&Metadata>) -> Result<BTreeMap<OsStri
     let mut found = BTreeMap::new();
     if meta.is_some_and(Metadata::is_dir) {
         let context = || format!("reading {}", escape::path(path.path()));
-        for entry in unless_gone(path.entries()).with_context(context)?.into_iter().flatten() {
+        for entry in unless_missing(path.entries())
+            .with_context(context)?
+            .into_iter()
+            .flatten()
+        {
             let (name, _) = entry.with_context(context)?;
             found.extend(path.join(&name).find().with_context(context)?.map(|meta| (name, meta)));
         }
     }
     Ok(found)
-}
-
-fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 /// Hashes the first `len` bytes of a file. With `skips_wav_header`, the header of a WAV file is left out.

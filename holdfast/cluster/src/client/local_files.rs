@@ -3,24 +3,21 @@
 //! On the active node, a *bind* mounts a replicated directory over a local one. What is changed in the local directory,
 //! as on a standby, therefore does not reach the PBX. `crate::server::local_changes` finds those changes.
 
-use std::ffi::OsStr;
 use std::fs::Metadata;
-use std::io::{self, Write};
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
-use std::path::Path;
+use std::io::Write;
+use std::os::unix::fs::MetadataExt as _;
 
-use crate::server::access;
 use crate::server::local_changes::{full_path, relative};
 use anyhow::{Result, ensure};
 use holdfast_config::link_target;
 use holdfast_proto::local_files::local_files_client::LocalFilesClient;
 use holdfast_proto::local_files::{Change, Changes, ListRequest, ReadRequest};
+use holdfast_proto::software::Access;
 use holdfast_system::safe_path::RootedPath;
-use rustix::fs::{FileType, OFlags, RenameFlags};
 
 use crate::client::ANSWER_WITHIN;
 use crate::client::nodes::{CHANGE_WITHIN, Nodes};
+use crate::server::file_copy::{self, Replaced, Replacement, own_access, prepare_parents};
 
 /// Access to the local directories of the node with this position in the configuration.
 pub struct LocalFiles<'a>(pub &'a Nodes<'a>, pub usize);
@@ -66,72 +63,41 @@ impl LocalFiles<'_> {
     }
 
     /// Replaces the replicated file with the local one, atomically. This must run on the active node. The replaced file
-    /// is first copied below `kept`.
-    pub async fn copy(&self, change: &Change, kept: &RootedPath) -> Result<()> {
+    /// is first copied into `kept`, where only root can read it.
+    pub async fn copy(&self, change: &Change, kept: &Replaced) -> Result<()> {
         let mount = RootedPath::open_root(&self.0.0.mount.path)?;
         let target = mount
             .join(link_target("".as_ref(), change.directory.as_ref()))
             .to_root()?
             .join(relative(change));
-        access::prepare_parents(&target, &change.parents)?;
-        let new = target.with_suffix(".holdfast-new");
-        if new.find()?.is_some() {
-            new.remove_file()?;
-        }
-        let replace = async {
-            self.create(change, &new, target.find()?.filter(Metadata::is_file))
-                .await?;
-            keep(&target, &kept.join(link_target("".as_ref(), &full_path(change))))?;
-            anyhow::Ok(new.rename(&target, RenameFlags::empty())?)
-        };
-        replace.await.inspect_err(|_| drop(new.remove_file()))?;
-        Ok(target.sync_parent()?)
-    }
-
-    /// Creates the file or link `new` with the local content. A file keeps the owner of the one that it replaces, and
-    /// gives other users only the rights that both files give them.
-    async fn create(&self, change: &Change, new: &RootedPath, replaced: Option<Metadata>) -> Result<()> {
+        prepare_parents(&target, &change.parents)?;
+        let mut new = Replacement::begin(&target)?;
+        self.fetch(change, &mut new.contents).await?;
         let mut like = change.access.unwrap_or_default();
-        if FileType::from_raw_mode(like.mode) == FileType::Symlink {
-            let mut target = Vec::new();
-            self.fetch(change, &mut target).await?;
-            new.create_symlink(Path::new(OsStr::from_bytes(&target)))?;
-            let link = new.node()?;
-            ensure!(link.metadata()?.is_symlink(), "something has replaced the new link");
-            return Ok(link.set_owner(like.uid, like.gid)?);
+        if let Some(old) = target.find()? {
+            let private = own_access(old.mode() & libc::S_IFMT | 0o600);
+            let contents = file_copy::open(&target, old.mode(), 0)?;
+            file_copy::put(&kept.place(&full_path(change)), private, contents)?;
+            if old.is_file() && like.mode & libc::S_IFMT != libc::S_IFLNK {
+                like = combine(&old, like);
+            }
         }
-        if let Some(old) = replaced {
-            // If the groups differ, the members of the old group have the local file's rights for others.
-            let group = if old.gid() == like.gid {
-                like.mode & 0o070
-            } else {
-                (like.mode & 0o007) << 3
-            };
-            like.uid = old.uid();
-            like.gid = old.gid();
-            like.mode = old.mode() & (0o700 | group | (like.mode & 0o007));
-        }
-        let mut file = new.create_new()?;
-        self.fetch(change, &mut file).await?;
-        fchown(&file, Some(like.uid), Some(like.gid))?;
-        file.set_permissions(std::fs::Permissions::from_mode(like.mode & 0o777))?;
-        Ok(file.sync_all()?)
+        Ok(new.finish(like)?)
     }
 }
 
-/// Makes a copy that only root can read, if the file exists.
-fn keep(file: &RootedPath, copy: &RootedPath) -> io::Result<()> {
-    let Some((found, parent)) = file.find()?.zip(copy.parent()) else {
-        return Ok(());
-    };
-    parent.create_directories(&mut RootedPath::sync_parent)?;
-    if found.is_symlink() {
-        copy.create_symlink(&file.read_link()?)?;
+/// A file keeps the owner of the one that it replaces, and gives other users only the rights that both files give them.
+fn combine(old: &Metadata, local: Access) -> Access {
+    // If the groups differ, the members of the old group have the local file's rights for others.
+    let others = local.mode & 0o007;
+    let group = if old.gid() == local.gid {
+        local.mode & 0o070
     } else {
-        let mut from = file.open_file(OFlags::RDONLY)?;
-        let mut to = copy.create_new()?;
-        io::copy(&mut from, &mut to)?;
-        to.sync_all()?;
+        others << 3
+    };
+    Access {
+        mode: old.mode() & (0o700 | group | others),
+        uid: old.uid(),
+        gid: old.gid(),
     }
-    copy.sync_parent()
 }

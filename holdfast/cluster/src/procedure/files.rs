@@ -4,7 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "these files are next to root's configuration")]
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -12,6 +12,7 @@ use std::time::SystemTime;
 use holdfast_config::atomic_file;
 use holdfast_health::status::End;
 use holdfast_health::status::procedures::Progress;
+use holdfast_system::safe_path::unless_missing;
 use rustix::fs::{FlockOperation, flock};
 
 /// Release 5a04c3b keeps this file next to the configuration during a migration. It lists the directories that are
@@ -47,13 +48,6 @@ impl Request {
 pub struct Files {
     directory: PathBuf,
     pub name: String,
-}
-
-fn unless_missing<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
-    match outcome {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        outcome => outcome.map(Some),
-    }
 }
 
 impl Files {

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 
 use holdfast_config::{assignments, text};
 use holdfast_proto::control::SharedFile;
+use holdfast_system::directories::entries;
 
-use crate::server::files::entries;
+use crate::server::files::file;
 use crate::server::{SETTINGS_FILE, output};
 
 const HOME: &str = "/root";
@@ -19,14 +20,6 @@ fn destination(repository: &str) -> Option<String> {
         Some(url) => format!("ssh://{}", url.split('/').next()?),
         None => address.split(':').next()?.to_owned(),
     })
-}
-
-fn private(path: &Path, contents: Vec<u8>) -> SharedFile {
-    SharedFile {
-        path: path.to_string_lossy().into_owned(),
-        mode: 0o600,
-        contents,
-    }
 }
 
 /// Returns root's SSH settings, the keys that it offers to the repository's server, and that server's host key. The
@@ -92,7 +85,7 @@ fn named_by(options: &str, home: &Path) -> Vec<SharedFile> {
         in_home.map_or(PathBuf::from(&path), |rest| home.join(rest))
     };
     let paths = values("identityfile").map(expand).chain([home.join(".ssh/config")]);
-    let read = |path: PathBuf| Some(private(&path, text::read_bytes(&path).ok()?));
+    let read = |path: PathBuf| Some(file(&path, 0o600, text::read_bytes(&path).ok()?));
     let mut found = Vec::from_iter(paths.filter(|path| path.is_absolute()).filter_map(read));
 
     let host = match (
@@ -112,7 +105,7 @@ fn named_by(options: &str, home: &Path) -> Vec<SharedFile> {
         lists
             .last()
             .filter(|_| !keys.is_empty())
-            .map(|list| private(list, keys.into_bytes())),
+            .map(|list| file(list, 0o600, keys)),
     );
     found
 }
@@ -133,7 +126,7 @@ mod tests {
             std::fs::write(home.path().join(".ssh").join(name), name).unwrap();
         }
         let found = named_by("identityfile ~/.ssh/absent\nidentityfile ~/.ssh/backup\n", home.path());
-        assert_eq!(found, [private(&home.path().join(".ssh/backup"), "backup".into())]);
+        assert_eq!(found, [file(home.path().join(".ssh/backup"), 0o600, "backup")]);
     }
 
     #[test]
@@ -143,9 +136,9 @@ mod tests {
         std::fs::create_dir(path("")).unwrap();
         std::fs::write(path("other"), "own").unwrap();
         std::fs::write(path("same"), "cluster").unwrap();
-        let mut files = ["other", "same", "new"].map(|name| private(&path(name), "cluster".into()));
+        let mut files = ["other", "same", "new"].map(|name| file(path(name), 0o600, "cluster"));
         assert_eq!(files.each_mut().map(yield_to_own), [true, false, false]);
-        crate::server::files::install(&home.path().join("holdfast"), &files, &mut Vec::new()).unwrap();
+        crate::server::files::install(&home.path().join("holdfast"), &files).unwrap();
         assert_eq!(text::read(&path("other")).unwrap(), "own");
         let copy = path(&format!("other{UNUSED}"));
         assert_eq!(unused_in(home.path()), std::slice::from_ref(&copy));
@@ -174,8 +167,7 @@ mod tests {
         let options = output(&["ssh", "-G", "-F", &path("config"), "--", &server]).unwrap();
         let found = named_by(&options, home);
         std::fs::remove_dir_all(&ssh).unwrap();
-        let mut written = Vec::new();
-        crate::server::files::install(&home.join("holdfast"), &found, &mut written).unwrap();
+        let written = crate::server::files::install(&home.join("holdfast"), &found).unwrap();
 
         assert_eq!(
             written,

@@ -1,5 +1,8 @@
-//! The files that a new node gets with its configuration. They are chosen by name, because the configuration's
-//! directory also holds this node's key and possibly the CA's.
+//! The small files that go with a node's configuration, such as tokens, the backup's settings and a profile's scripts.
+//! A new node gets them when it joins, and `holdfast migrate` and `holdfast config update` send those of a profile.
+//!
+//! Each travels as a `SharedFile`. Its path is relative to the configuration's directory, unless the file lies
+//! elsewhere. It has a mode but no owner, so the copy belongs to the user who installs it.
 
 pub mod private;
 
@@ -10,47 +13,48 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::monitoring::WEB_TOKEN;
-use holdfast_config::{Config, ConfigError, assignments, atomic_file, defaults, edit, text};
+use holdfast_config::{Config, ConfigError, assignments, defaults, edit, text};
 use holdfast_proto::control::{Configuration, SharedFile};
+use holdfast_system::directories::entries;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 
 use crate::server::SETTINGS_FILE;
+use crate::server::file_copy::{Replaced, access_of_parents, is_public, own_access, prepare_parents, put};
 use crate::server::profiles::RECORD_FILE;
-use crate::server::{access, compared};
 
 /// The size limit for one file. All files must fit into one gRPC message, so a larger one, such as a big program, is
 /// left out.
 const FILE_BYTES_MAX: u64 = 512 << 10;
 pub const SYSTEMD: &str = "/etc/systemd/system";
 
-/// Reads a node's configuration and the shared files that exist.
+/// Reads what a new node gets: this node's configuration, and those of its files that exist. They are chosen by name,
+/// because the configuration's directory also holds this node's key and possibly the CA's.
 pub fn configuration(file: &Path) -> Result<Configuration> {
     let (config, monitoring) = holdfast_config::load_with_monitoring(file).map_err(ConfigError::without_secrets)?;
     let directory = config.file.parent().unwrap_or(Path::new("/"));
     let mut paths = BTreeSet::from([WEB_TOKEN, SETTINGS_FILE, RECORD_FILE].map(|name| directory.join(name)));
-    let named = [
-        monitoring.web.map(|web| [web.token_file, web.password_file]),
-        monitoring
-            .alerts
-            .webhook
-            .map(|webhook| [webhook.token_file, webhook.ca]),
-        config
-            .recordings
-            .archive
-            .clone()
-            .map(|archive| [archive.credentials_file, archive.ca]),
-    ];
-    paths.extend(named.into_iter().flatten().flatten().flatten());
-    paths.extend(named_by_backup(
-        &text::read(&directory.join(SETTINGS_FILE)).unwrap_or_default(),
-    ));
+    // Add the credentials and certificates that the settings name, wherever they are.
+    if let Some(web) = monitoring.web {
+        paths.extend(web.token_file.into_iter().chain(web.password_file));
+    }
+    if let Some(webhook) = monitoring.alerts.webhook {
+        paths.extend(webhook.token_file.into_iter().chain(webhook.ca));
+    }
+    if let Some(archive) = config.recordings.archive.clone() {
+        paths.extend(archive.credentials_file.into_iter().chain(archive.ca));
+    }
+    let backup_settings = text::read(&directory.join(SETTINGS_FILE)).unwrap_or_default();
+    paths.extend(named_by_backup(&backup_settings));
+    // Add the scripts in the configuration's directory. Those elsewhere are installed with the PBX.
     let scripts = of_units(&config).chain(monitoring.alerts.command.iter().map(|words| PathBuf::from(&words[0])));
     paths.extend(scripts.filter(|path| path.starts_with(directory) && *path != config.tls.key));
+    // Add the schedule of the backups. systemd's units concern only a node with the default configuration file.
     let systemd = (config.file == Path::new(defaults::CONFIG_FILE)).then_some(Path::new(SYSTEMD));
     for drop_ins in ["holdfast-backup.timer.d", "holdfast-backup.service.d"] {
         paths.extend(systemd.iter().flat_map(|systemd| entries(&systemd.join(drop_ins))));
     }
+    // What is in the mount is replicated anyway.
     paths.retain(|path| !path.starts_with(&config.mount.path));
     Ok(Configuration {
         text: text::read(file).with_context(|| format!("reading {}", escape::path(file)))?,
@@ -77,6 +81,7 @@ fn of_units(config: &Config) -> impl Iterator<Item = PathBuf> {
         .chain(compared.flat_map(|path| entries(&path).chain([path])))
 }
 
+/// Returns the files that the text of the backup's settings names.
 pub fn named_by_backup(settings: &str) -> impl Iterator<Item = PathBuf> {
     const NAMES: [&str; 3] = ["RESTIC_PASSWORD_FILE", "RESTIC_REPOSITORY_FILE", "RESTIC_CACERT"];
     let all = settings.lines().filter_map(assignments::variable);
@@ -84,15 +89,7 @@ pub fn named_by_backup(settings: &str) -> impl Iterator<Item = PathBuf> {
         .map(|(_, value)| value.into())
 }
 
-/// Returns the paths of a directory's entries, or nothing if it cannot be read.
-pub fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(directory)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
-}
-
+/// Returns `None` if the file does not exist or is too large.
 fn read(directory: &Path, path: &Path) -> Result<Option<SharedFile>> {
     let Some(found) = fs::metadata(path)
         .ok()
@@ -100,36 +97,59 @@ fn read(directory: &Path, path: &Path) -> Result<Option<SharedFile>> {
     else {
         return Ok(None);
     };
-    // The copy may arrive in a more open directory.
-    let parents = RootedPath::anywhere(path).and_then(|it| access::of_parents(&it));
-    let is_public = parents.is_ok_and(|it| access::is_public(&it));
-    Ok(Some(SharedFile {
-        path: path
-            .strip_prefix(directory)
-            .unwrap_or(path)
-            .to_string_lossy()
-            .into_owned(),
-        mode: found.mode() & if is_public { 0o777 } else { 0o700 },
-        contents: fs::read(path).with_context(|| format!("reading {}", escape::path(path)))?,
-    }))
+    // A file that a private directory protects becomes private itself, because the copy's directory may be more open.
+    let parents = RootedPath::anywhere(path).and_then(|it| access_of_parents(&it));
+    let is_reachable = parents.is_ok_and(|parents| is_public(&parents));
+    let mode = found.mode() & if is_reachable { 0o777 } else { 0o700 };
+    let contents = fs::read(path).with_context(|| format!("reading {}", escape::path(path)))?;
+    Ok(Some(file(path.strip_prefix(directory).unwrap_or(path), mode, contents)))
 }
 
-/// Writes the files in their order, and adds each to `written`. A file that exists is left as it is.
-pub fn install(directory: &Path, files: &[SharedFile], written: &mut Vec<PathBuf>) -> Result<()> {
+pub fn file(path: impl AsRef<Path>, mode: u32, contents: impl Into<Vec<u8>>) -> SharedFile {
+    SharedFile {
+        path: path.as_ref().to_string_lossy().into_owned(),
+        mode,
+        contents: contents.into(),
+    }
+}
+
+/// Writes those of the files that do not exist yet, in their order, and returns their paths. After a failure, it
+/// removes them again.
+pub fn install(directory: &Path, files: &[SharedFile]) -> Result<Vec<PathBuf>> {
+    let mut written = Vec::new();
     for file in files {
         let path = directory.join(&file.path);
         if !path.exists() {
-            RootedPath::entry(&path)
-                .and_then(|it| access::prepare_parents(&it, &[]))
-                .and_then(|()| atomic_file::write(&path, &file.contents, file.mode))
-                .with_context(|| format!("writing {}", escape::path(&path)))?;
+            create(&path, file).inspect_err(|_| drop(remove(directory, &written)))?;
             written.push(path);
+        }
+    }
+    Ok(written)
+}
+
+fn create(path: &Path, file: &SharedFile) -> Result<()> {
+    let created = RootedPath::entry(path).and_then(|target| {
+        prepare_parents(&target, &[])?;
+        put(&target, own_access(file.mode & 0o755), &file.contents[..])
+    });
+    created.with_context(|| format!("writing {}", escape::path(path)))
+}
+
+/// Undoes `install`. It also removes the directories that become empty, except for `directory`.
+pub fn remove(directory: &Path, written: &[impl AsRef<Path>]) -> Result<()> {
+    for path in written.iter().rev().map(AsRef::as_ref).filter(|path| path.exists()) {
+        let removed = RootedPath::entry(path).and_then(|file| file.remove_file());
+        removed.with_context(|| format!("removing {}", escape::path(path)))?;
+        if let Some(parent) = path.parent().filter(|parent| *parent != directory) {
+            // This fails harmlessly while the directory has other files.
+            let _ = RootedPath::entry(parent)?.remove_directory();
         }
     }
     Ok(())
 }
 
-/// Fails if this node has one of these files in a version that is not among them. A path may come several times.
+/// Fails if `replace` would lose an edit, because this node has one of these files in a version that is not among them.
+/// A path may come several times.
 pub fn ensure_known(config: &Config, versions: &[SharedFile]) -> Result<()> {
     for version in versions {
         let path = below_configuration(config, version)?;
@@ -157,32 +177,20 @@ fn below_configuration(config: &Config, file: &SharedFile) -> Result<PathBuf> {
 
 /// Writes the files below the configuration's directory, also over existing ones. Returns the directory that keeps those,
 /// if any had other contents.
-pub fn replace(config: &Config, files: &[SharedFile]) -> Result<Option<PathBuf>> {
-    let kept = compared::place_for_replaced(config)?;
-    let mut has_kept = false;
+pub fn replace(config: &Config, files: &[SharedFile]) -> Result<Option<String>> {
+    let replaced = Replaced::new(config)?;
     for file in files {
         let path = below_configuration(config, file)?;
         let writing = || format!("writing {}", escape::path(&path));
         if !path.exists() {
-            install(
-                &config.file.with_file_name(""),
-                std::slice::from_ref(file),
-                &mut Vec::new(),
-            )?;
-            continue;
+            create(&path, file)?;
+        } else if let present = fs::read(&path).with_context(writing)?
+            && present != file.contents
+        {
+            put(&replaced.place(&path), own_access(0o600), &present[..]).with_context(writing)?;
+            // This keeps the file's owner and mode.
+            edit::replace(&path, str::from_utf8(&file.contents)?).with_context(writing)?;
         }
-        let present = fs::read(&path).with_context(writing)?;
-        if present == file.contents {
-            continue;
-        }
-        let copy = kept.join(path.strip_prefix("/")?);
-        if let Some(parent) = copy.parent() {
-            parent.create_directories(&mut |_| Ok(())).with_context(writing)?;
-        }
-        atomic_file::write(&copy.path(), &present, 0o600).with_context(writing)?;
-        has_kept = true;
-        // This keeps the file's owner and mode.
-        edit::replace(&path, str::from_utf8(&file.contents)?).with_context(writing)?;
     }
-    Ok(has_kept.then(|| kept.path()))
+    Ok(replaced.shown()?)
 }

@@ -14,12 +14,13 @@ use holdfast_config::preflight::files::is_linked;
 use holdfast_fuse_mount::{Occupant, occupant};
 use holdfast_health::status::words;
 use holdfast_proto::control::SharedFile;
-use holdfast_system::safe_path::RootedPath;
+use holdfast_system::directories::entries;
+use holdfast_system::safe_path::{RootedPath, unless_missing};
 use holdfast_system::{Limit, Program, escape};
 use rustix::fs::RenameFlags;
 
+use crate::server::ANSWER_WITHIN;
 use crate::server::old_data::{aside, is_vacated, move_aside};
-use crate::server::{ANSWER_WITHIN, files};
 
 /// Asterisk's commercial modules keep their licences in a directory of this name.
 const LICENCES: &str = "licenses";
@@ -86,9 +87,7 @@ pub fn create(directory: &Path, mount: &Path) -> Result<()> {
     // Build the directory under a temporary name, so that an interrupted run leaves no incomplete one at the path.
     let old = aside(directory).join(".");
     let new = target.with_suffix(".holdfast-new");
-    if new.find()?.is_some() {
-        new.remove_tree()?;
-    }
+    unless_missing(new.remove_tree())?;
     new.create_directories(&mut |created| created.set_directory_access((0, 0), 0o755))?;
     if let Ok(original) = fs::metadata(&old) {
         if is_copied(directory) {
@@ -134,9 +133,7 @@ pub fn keep(directory: &Path, inner: &Path) -> Result<()> {
         return Ok(());
     }
     let new = target.with_suffix(".holdfast-new");
-    if new.find()?.is_some() {
-        new.remove_tree()?;
-    }
+    unless_missing(new.remove_tree())?;
     holdfast_system::directories::create_like(&new, &old)?;
     copy(&RootedPath::open_root(&old)?.path_for_child().join("."), &new)?;
     rustix::fs::syncfs(new.open_directory()?)?;
@@ -150,7 +147,7 @@ pub fn list(directories: &[PathBuf]) -> Vec<SharedFile> {
     while let Some(path) = pending.pop() {
         let Ok(found) = path.symlink_metadata() else { continue };
         if found.is_dir() {
-            pending.extend(files::entries(&path));
+            pending.extend(entries(&path));
         }
         listed.push(SharedFile {
             path: path.to_string_lossy().into_owned(),

@@ -1,8 +1,7 @@
 //! The files, directories, mounts and services that Holdfast itself keeps on the server, and the programs that it runs.
 
-pub mod access;
 pub mod backup_key;
-pub mod compared;
+pub mod file_copy;
 pub mod files;
 pub mod left;
 pub mod local_changes;

@@ -18,7 +18,7 @@ use crate::software::{load_image, mark_as_copy};
 use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::orders::Register;
 use holdfast_cluster::node::peers::{Peers, admit};
-use holdfast_cluster::node::sync::blocking;
+use holdfast_cluster::node::sync::{answer, blocking, refusal};
 
 use holdfast_backup::install;
 use holdfast_setup::server::{equipment, leaving, migration};
@@ -40,7 +40,10 @@ impl Host for HostService {
         admit(&self.local.live, &request)?;
         // A separate task completes the request even if the command is killed.
         let task = tokio::spawn(restart::run(self.clone(), request.into_inner()));
-        answer(task.await.unwrap_or_else(|panic| Err(panic.into())))
+        let restarted = task.await.unwrap_or_else(|panic| Err(panic.into()));
+        restarted
+            .map(|()| Response::new(Done {}))
+            .map_err(|error| refusal(&error))
     }
 
     async fn migrate(&self, request: Request<MigrateRequest>) -> Result<Response<Done>, Status> {
@@ -57,7 +60,7 @@ impl Host for HostService {
                 "it runs the PBX, so it is not prepared now",
             ));
         }
-        answer(blocking(move || migration::prepare(&running, request.get_ref())).await?)
+        answer(move || migration::prepare(&running, request.get_ref()).map(|()| Done {})).await
     }
 }
 
@@ -81,15 +84,13 @@ impl Machine for HostService {
     async fn get_equipment(&self, request: Request<Done>) -> Result<Response<Equipment>, Status> {
         admit(&self.local.live, &request)?;
         let current = self.local.live.current();
-        let read = blocking(move || equipment::read(current.edited.as_ref().unwrap_or(&current.config))).await?;
-        read.map(Response::new).map_err(|error| refusal(&error))
+        answer(move || equipment::read(current.edited.as_ref().unwrap_or(&current.config))).await
     }
 
     async fn set_up_backups(&self, request: Request<BackupSettings>) -> Result<Response<BackupsSetUp>, Status> {
         admit(&self.local.live, &request)?;
         let file = self.local.config.file.clone();
-        let done = blocking(move || install::set_up(&file, request.get_ref())).await?;
-        done.map(Response::new).map_err(|error| refusal(&error))
+        answer(move || install::set_up(&file, request.get_ref())).await
     }
 
     async fn dismiss(&self, request: Request<DismissRequest>) -> Result<Response<Done>, Status> {
@@ -101,18 +102,8 @@ impl Machine for HostService {
                 leaving::mark(&running, holdfast_cluster::server::left::Left::AsStandby)?;
                 leaving::start_service("leave --standby")?;
             }
-            Ok(())
+            Ok(Done {})
         };
-        answer(blocking(dismiss).await?)
+        answer(dismiss).await
     }
-}
-
-fn refusal(error: &anyhow::Error) -> Status {
-    Status::failed_precondition(format!("{error:#}"))
-}
-
-fn answer(outcome: anyhow::Result<()>) -> Result<Response<Done>, Status> {
-    outcome
-        .map(|()| Response::new(Done {}))
-        .map_err(|error| refusal(&error))
 }

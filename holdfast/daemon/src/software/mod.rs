@@ -9,7 +9,6 @@ mod images;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use holdfast_cluster::server::compared;
 use holdfast_health::status::{Record, words};
 use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, DataVersion, RecordedImage};
@@ -23,7 +22,8 @@ use crate::agent::AgentLink;
 use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::orders::Register;
 use holdfast_cluster::node::peers::{Peers, admit};
-use holdfast_cluster::node::sync::blocking;
+use holdfast_cluster::node::sync::answer;
+use holdfast_cluster::server::file_copy::tree;
 
 pub(crate) struct SoftwareService {
     local: Arc<LocalNode>,
@@ -102,13 +102,13 @@ impl Software for SoftwareService {
     async fn read_files(&self, request: Request<ReadFilesRequest>) -> Result<Response<Files>, Status> {
         admit(&self.local.live, &request)?;
         let file = self.local.config.file.clone();
-        answer(blocking(move || compared::read(&file)).await?)
+        answer(move || tree::read(&file)).await
     }
 
     async fn write_files(&self, request: Request<Files>) -> Result<Response<Written>, Status> {
         admit(&self.local.live, &request)?;
         let file = self.local.config.file.clone();
-        answer(blocking(move || compared::write(&file, request.get_ref())).await?)
+        answer(move || tree::write(&file, request.get_ref())).await
     }
 }
 
@@ -141,12 +141,6 @@ fn refuse_peer<T>(request: &Request<T>) -> Result<(), Status> {
         )),
         None => Ok(()),
     }
-}
-
-fn answer<T>(outcome: anyhow::Result<T>) -> Result<Response<T>, Status> {
-    outcome
-        .map(Response::new)
-        .map_err(|error| Status::failed_precondition(format!("{error:#}")))
 }
 
 fn choose<'a>(

@@ -7,11 +7,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use holdfast_cluster::server::files::entries;
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::shell_line;
 use holdfast_config::Config;
 use holdfast_health::status::words;
+use holdfast_system::directories::entries;
 use holdfast_system::escape;
 
 use super::Node;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::server::exposure;
-use holdfast_cluster::server::files::entries;
+use holdfast_system::directories::entries;
 use holdfast_system::escape;
 
 use super::Node;

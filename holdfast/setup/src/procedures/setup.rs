@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use holdfast_cluster::procedure::files::Request;
 use holdfast_cluster::procedure::job;
 use holdfast_health::status::Owner;
@@ -12,7 +12,6 @@ use holdfast_health::status::view::Cluster;
 use holdfast_health::status::words;
 use holdfast_proto::control::SharedFile;
 use holdfast_system::clock::Clock;
-use holdfast_system::escape;
 use serde::{Deserialize, Serialize};
 
 use crate::authority::Authority;
@@ -24,6 +23,7 @@ use holdfast_cluster::procedure::record::Record;
 use holdfast_cluster::procedure::runner::{Action, Check, Procedure, Step};
 use holdfast_cluster::procedure::session::Session;
 use holdfast_cluster::procedure::{Context, Ended, cluster};
+use holdfast_cluster::server::files;
 
 pub const NAME: &str = "setup";
 /// How long to wait until all nodes are ready. The first start of a profile's PBX creates its database.
@@ -185,19 +185,8 @@ pub fn missing(cx: &Context<'_>, files: &[SharedFile]) -> Vec<OsString> {
     paths.filter(|path| !path.exists()).map(OsString::from).collect()
 }
 
-#[expect(clippy::disallowed_methods, reason = "they are in root's configuration")]
-pub(crate) fn remove_files(cx: &Context<'_>, created: &[OsString]) -> Result<()> {
-    let into = cx.config_file.with_file_name("");
-    for path in created.iter().rev().map(PathBuf::from).filter(|path| path.exists()) {
-        std::fs::remove_file(&path).with_context(|| format!("removing {}", escape::path(&path)))?;
-        // This removes a subdirectory with its last file, and fails harmlessly while it has others.
-        if let Some(parent) = path.parent()
-            && parent != into
-        {
-            let _ = std::fs::remove_dir(parent);
-        }
-    }
-    Ok(())
+pub(super) fn remove_files(cx: &Context<'_>, created: &[OsString]) -> Result<()> {
+    files::remove(&cx.config_file.with_file_name(""), created)
 }
 
 fn have_joined(cluster: &Cluster<'_>) -> State {

@@ -5,8 +5,8 @@ use std::fs;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use holdfast_cluster::server::files::entries;
 use holdfast_config::assignments;
+use holdfast_system::directories::entries;
 
 /// Where certbot keeps its files unless it is told otherwise.
 pub const CERTBOT: &str = "/etc/letsencrypt";

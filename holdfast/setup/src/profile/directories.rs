@@ -36,7 +36,7 @@ impl Directories {
     /// Runs the command in a temporary copy of the `files` of the profile `name`, and adds the paths that it prints.
     pub(super) fn add_from(&mut self, command: &[String], name: &str, files: &[SharedFile]) -> Result<()> {
         let copy = tempfile::tempdir()?;
-        files::install(copy.path(), files, &mut Vec::new())?;
+        files::install(copy.path(), files)?;
         let directory = copy.path().join(if files.is_empty() { "" } else { name });
         let output = Program::from_words(command, Limit::Total(ANSWER_WITHIN))
             .current_dir(directory)

@@ -8,8 +8,9 @@ use holdfast_system::escape;
 use holdfast_system::processes::Process;
 
 use holdfast_cluster::server::local_directories::list;
+use holdfast_cluster::server::output;
 use holdfast_cluster::server::services::{self, properties};
-use holdfast_cluster::server::{files, output};
+use holdfast_system::directories::entries;
 
 pub const MYSQL_DATA: &str = "/var/lib/mysql";
 const MYSQL_SETTINGS: [&str; 3] = ["/etc/my.cnf", "/etc/my.cnf.d", "/etc/mysql"];
@@ -164,7 +165,7 @@ fn postgresql(server: &Process, instance: &str) -> Database {
         return Database::default();
     };
     // Tablespaces and the write-ahead log may lie outside the data directory, behind symbolic links.
-    let links = files::entries(&data.join("pg_tblspc")).chain([data.join("pg_wal")]);
+    let links = entries(&data.join("pg_tblspc")).chain([data.join("pg_wal")]);
     let targets = links.filter(|it| it.is_symlink()).flat_map(|it| it.canonicalize());
     let settings = PathBuf::from(format!("/etc/postgresql/{version}/{cluster}/postgresql.conf"));
     let is_moved = data != Path::new("/var/lib/postgresql").join(version).join(cluster);

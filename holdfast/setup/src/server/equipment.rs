@@ -16,9 +16,10 @@ use holdfast_system::safe_path::RootedPath;
 
 use crate::server::firewall::{self, Firewall};
 use crate::server::jobs::FUSIONPBX_JOBS;
-use holdfast_cluster::server::files::entries;
+use holdfast_cluster::server::file_copy::tree;
 use holdfast_cluster::server::old_data::aside;
-use holdfast_cluster::server::{compared, output, run};
+use holdfast_cluster::server::{output, run};
+use holdfast_system::directories::entries;
 
 const SERVICES: &str = "/etc/firewalld/services";
 /// An existing firewalld zone is never replaced, because it may be what lets the operator or the other nodes connect.
@@ -63,7 +64,7 @@ fn paths(unit: &Unit) -> Vec<PathBuf> {
 /// Collects the equipment from this server.
 pub fn read(config: &Config) -> Result<Equipment> {
     let all = BTreeSet::from_iter(config.own_units().iter().flat_map(paths));
-    let mut trees = compared::read_all(config, all.iter().map(|path| (String::new(), path.clone())));
+    let mut trees = tree::read_all(config, all.iter().map(|path| (String::new(), path.clone())));
     trees.retain(|tree| !tree.entries.is_empty());
     let mut firewall_services = Vec::new();
     if Firewall::find() == Some(Firewall::Firewalld) {
@@ -88,18 +89,9 @@ fn enabled_services(zone: &str) -> Result<Vec<String>> {
 /// second, the password files that would replace existing ones, afterward.
 pub fn split(all: &Equipment) -> (Equipment, Equipment) {
     let is_late = |tree: &Tree| PASSWORD_FILES.contains(&tree.path.as_str()) && Path::new(&tree.path).exists();
-    let (late, early) = all.trees.iter().cloned().partition(is_late);
-    (
-        Equipment {
-            trees: early,
-            firewall_services: all.firewall_services.clone(),
-            jobs: all.jobs.clone(),
-        },
-        Equipment {
-            trees: late,
-            ..Equipment::default()
-        },
-    )
+    let (mut early, mut late) = (all.clone(), Equipment::default());
+    late.trees.extend(early.trees.extract_if(.., |tree| is_late(tree)));
+    (early, late)
 }
 
 /// Installs the files, firewall services and jobs, and returns a sentence about each change. `config` is this node's
@@ -110,7 +102,7 @@ pub fn install(config: &Config, equipment: &Equipment, may_replace: bool) -> Res
         return Ok(notes);
     }
     let is_needed = |(path, tree): &(PathBuf, &Tree)| {
-        !path.exists() || (may_replace && !path.starts_with(ZONES) && !compared::is_present(tree))
+        !path.exists() || (may_replace && !path.starts_with(ZONES) && !tree::is_present(tree))
     };
     let trees = Vec::from_iter(
         equipment
@@ -132,7 +124,7 @@ pub fn install(config: &Config, equipment: &Equipment, may_replace: bool) -> Res
         }
     }
     if !trees.is_empty() {
-        let kept = compared::write_all(config, &trees)?.kept_in;
+        let kept = tree::write_all(config, &trees)?.kept_in;
         notes.push(format!(
             "Copied {}.",
             words::list(&Vec::from_iter(trees.iter().map(|(path, _)| escape::path(path))))

@@ -100,7 +100,7 @@ fn weak_point(file: &Path) -> Option<String> {
                     account(Account::Group, found.gid())
                 ));
             } else if found.mode() & 0o020 != 0
-                && rustix::fs::getxattr(&reached, holdfast_cluster::server::access::ACL, &mut [0; 0]).is_ok()
+                && rustix::fs::getxattr(&reached, holdfast_cluster::server::file_copy::ACL, &mut [0; 0]).is_ok()
             {
                 return Some(format!("an ACL lets others write to {name}"));
             }

@@ -20,8 +20,8 @@ use holdfast_health::status::words;
 use holdfast_system::safe_path::RootedPath;
 use holdfast_system::{escape, systemctl};
 
-use holdfast_cluster::server::files::entries;
 use holdfast_cluster::server::{is_in_servers_network, mounts, output, shares_network};
+use holdfast_system::directories::entries;
 
 const DIRECTORY: &str = "/etc/fail2ban";
 const CLIENT: &str = "fail2ban-client";

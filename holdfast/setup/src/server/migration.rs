@@ -17,13 +17,13 @@ use holdfast_fuse_mount::occupant;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_proto::software::ImageRequest;
 use holdfast_system::escape;
-use holdfast_system::safe_path::RootedPath;
 
 use super::comparison;
 use crate::server::preflight::network::{find_vip_interface, interfaces};
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::old_data::{aside, is_occupied, is_vacated, set_aside};
 use holdfast_cluster::server::{files, local_directories, mounts, profiles, services};
+use holdfast_system::directories::entries;
 
 /// Returns the units that this node will run.
 fn own_units<'a>(running: &Config, future: &'a Config) -> &'a [Unit] {
@@ -45,9 +45,9 @@ fn update_profile(running: &Config, request: &MigrateRequest) -> Result<Vec<Stri
         services::take_over(&added)?;
     }
     let kept = files::replace(running, &request.files)?;
-    Ok(Vec::from_iter(kept.map(|kept| {
-        format!("The previous files are in {}.", escape::path(kept))
-    })))
+    Ok(Vec::from_iter(
+        kept.map(|kept| format!("The previous files are in {kept}.")),
+    ))
 }
 
 /// Gives this server the files and settings that the future configuration needs. Returns a sentence about each change,
@@ -120,15 +120,10 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     }
     // The checks need the profile's files, so even a check installs them. A dry run removes them again, also after an
     // error.
-    let mut written = Vec::new();
-    let found = files::install(&file.with_file_name(""), &request.files, &mut written);
-    let found = found.and_then(|()| obstacles(running, &future, request.awaits_equipment));
-    for path in written.iter().filter(|_| request.dry_run) {
-        RootedPath::entry(path)?
-            .remove_file()
-            .with_context(|| format!("removing {}", escape::path(path)))?;
-        // Also remove a directory that was created for these files. The call succeeds only after its last file is gone.
-        let _ = RootedPath::entry(&path.with_file_name(""))?.remove_directory();
+    let written = files::install(&file.with_file_name(""), &request.files)?;
+    let found = obstacles(running, &future, request.awaits_equipment);
+    if request.dry_run {
+        files::remove(&file.with_file_name(""), &written)?;
     }
     let mut obstacles = found?;
     let has_data = future.this == running.this;
@@ -321,9 +316,7 @@ fn boot_mounts(directory: &Path) -> Result<Vec<String>> {
             "/etc/fstab mounts a volume in {name}. Change that path to {kept}, and leave the volume mounted"
         ));
     }
-    for file in
-        files::entries(Path::new(files::SYSTEMD)).filter(|file| file.extension().is_some_and(|it| it == "mount"))
-    {
+    for file in entries(Path::new(files::SYSTEMD)).filter(|file| file.extension().is_some_and(|it| it == "mount")) {
         if assignments::values(&read(&file)?, "Where").any(|point| Path::new(point).starts_with(directory)) {
             found.push(format!(
                 "{} mounts a volume in {name}. Disable that unit and move its file away, but leave the volume mounted",

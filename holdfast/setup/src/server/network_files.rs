@@ -14,8 +14,8 @@ use holdfast_config::assignments;
 use self::edit::{Format, assigns};
 pub(crate) use self::reload::is_remembered;
 pub use self::removal::{editable_files, remove_vips};
-use holdfast_cluster::server::files::entries;
 use holdfast_cluster::server::{output, shell_line};
+use holdfast_system::directories::entries;
 
 const NETPLAN: &str = "/etc/netplan";
 

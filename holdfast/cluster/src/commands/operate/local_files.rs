@@ -8,7 +8,6 @@ use std::path::PathBuf;
 
 use crate::client::local_files::LocalFiles;
 use crate::client::nodes::Nodes;
-use crate::server::compared::place_for_replaced;
 use crate::server::local_changes::full_path;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
@@ -18,6 +17,7 @@ use holdfast_proto::local_files::change::Replicated;
 use holdfast_system::escape;
 
 use super::sync::{load_config, show_difference};
+use crate::server::file_copy::Replaced;
 use crate::terminal::output::say;
 use crate::terminal::question;
 use crate::terminal::target::Target;
@@ -171,7 +171,7 @@ async fn show(files: &LocalFiles<'_>, change: &Change) -> Result<()> {
 /// Copies each file once into the replicated directories, keeps the files that it replaces, and then dismisses the
 /// changes.
 async fn copy(nodes: &Nodes<'_>, found: &Found) -> Result<()> {
-    let kept = place_for_replaced(nodes.0)?;
+    let kept = Replaced::new(nodes.0)?;
     let files: BTreeMap<_, _> = found
         .iter()
         .map(|(node, change)| (full_path(change), (*node, change)))
@@ -184,8 +184,8 @@ async fn copy(nodes: &Nodes<'_>, found: &Found) -> Result<()> {
         "Copied {}. Reload the PBX if its settings are among them.",
         count(files.len() as u64, "file")
     ))?;
-    if kept.find()?.is_some() {
-        say(&format!("The previous files are in {}.", escape::path(kept.path())))?;
+    if let Some(kept) = kept.shown()? {
+        say(&format!("The previous files are in {kept}."))?;
     }
     dismiss(nodes, found).await
 }

@@ -12,7 +12,6 @@ use crate::client::Daemon;
 use crate::client::nodes::Nodes;
 use crate::client::pbx::surveyed_status;
 use crate::server::ANSWER_WITHIN;
-use crate::server::compared::{has_same_readers, is_equal};
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use holdfast_config::redact::Redactor;
@@ -23,6 +22,7 @@ use holdfast_system::{Limit, Program, escape};
 
 use super::reachable;
 use crate::commands::screen;
+use crate::server::file_copy::tree::{has_same_readers, is_equal};
 use crate::terminal::output::say;
 use crate::terminal::question;
 use crate::terminal::target::Target;

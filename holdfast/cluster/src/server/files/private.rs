@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use holdfast_config::edit::safe_mode;
 use holdfast_config::monitoring::WEB_TOKEN;
 use holdfast_config::text;
+use holdfast_system::directories::entries;
 use holdfast_system::safe_path::RootedPath;
 
-use super::{entries, named_by_backup};
+use super::named_by_backup;
 use crate::server::SETTINGS_FILE;
 use crate::server::profiles::RECORD_FILE;
 

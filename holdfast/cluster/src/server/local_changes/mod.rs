@@ -16,8 +16,8 @@ mod walk;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::Metadata;
-use std::io::{self, ErrorKind, Read as _, Seek as _};
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::io::{self, Read as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -25,13 +25,13 @@ use holdfast_config::{Config, atomic_file};
 use holdfast_proto::local_files::change::Replicated;
 use holdfast_proto::local_files::{Change, Changes};
 use holdfast_system::escape;
-use holdfast_system::safe_path::RootedPath;
-use rustix::fs::OFlags;
+use holdfast_system::safe_path::{RootedPath, unless_missing};
 use serde::{Deserialize, Serialize};
+
+use crate::server::file_copy::{self, access_of, access_of_parents};
 
 pub use self::replicated::{ReplicatedDigests, read_replicated};
 pub use self::walk::is_watched;
-use crate::server::access;
 
 /// This directory, next to the configuration, has the baselines.
 const BASELINES: &str = "baselines";
@@ -168,8 +168,8 @@ impl LocalDirectory {
             changes.changes.push(Change {
                 directory: self.path.to_string_lossy().into_owned(),
                 path: file.relative().as_os_str().as_bytes().to_vec(),
-                access: Some(access::of(file)?),
-                parents: access::of_parents(file)?,
+                access: Some(access_of(file)?),
+                parents: access_of_parents(file)?,
                 digest: current.digest.clone(),
                 replicated: state.into(),
             });
@@ -227,18 +227,9 @@ impl LocalDirectory {
     /// Returns a part of a local file, or of a link's target.
     pub fn read(&self, change: &Change, offset: u64) -> io::Result<Vec<u8>> {
         let file = walk::open(&self.path)?.join(relative(change));
-        if file.metadata()?.is_symlink() {
-            return Ok(file
-                .read_link()?
-                .into_os_string()
-                .into_vec()
-                .into_iter()
-                .skip(offset as usize)
-                .collect());
-        }
-        let (mut file, mut bytes) = (file.open_file(OFlags::RDONLY)?, Vec::new());
-        file.seek(io::SeekFrom::Start(offset))?;
-        file.take(CHUNK_BYTES as u64).read_to_end(&mut bytes)?;
+        let mut bytes = Vec::new();
+        let contents = file_copy::open(&file, file.metadata()?.mode(), offset)?;
+        contents.take(CHUNK_BYTES as u64).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
@@ -266,10 +257,8 @@ impl LocalDirectory {
 /// Makes the daemon take a new baseline. A migration calls this once it has stopped the programs that wrote to the
 /// directory, so that their last writes do not count as changes.
 pub fn reset(config: &Config, directory: &Path) -> io::Result<()> {
-    match RootedPath::entry(&LocalDirectory::new(&config.file, directory).baseline_file)?.remove_file() {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+    let baseline = RootedPath::entry(&LocalDirectory::new(&config.file, directory).baseline_file)?;
+    unless_missing(baseline.remove_file()).map(drop)
 }
 
 pub fn relative(change: &Change) -> &Path {
@@ -282,10 +271,6 @@ pub fn full_path(change: &Change) -> PathBuf {
 }
 
 fn digest(file: &RootedPath, metadata: &Metadata) -> io::Result<String> {
-    let mut hasher = blake3::Hasher::new();
-    match metadata.is_symlink() {
-        true => hasher.update(file.read_link()?.as_os_str().as_bytes()),
-        false => hasher.update_reader(file.open_file(OFlags::RDONLY)?)?,
-    };
-    Ok(hasher.finalize().to_string())
+    let contents = file_copy::open(file, metadata.mode(), 0)?;
+    Ok(blake3::Hasher::new().update_reader(contents)?.finalize().to_string())
 }

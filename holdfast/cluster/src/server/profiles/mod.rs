@@ -120,7 +120,7 @@ mod tests {
         };
         let migrate = |contents: &str| {
             remove_superseded(&config, &files_of(contents)).unwrap();
-            crate::server::files::install(directory.path(), &files_of(contents), &mut Vec::new()).unwrap();
+            crate::server::files::install(directory.path(), &files_of(contents)).unwrap();
         };
         migrate("first");
         std::fs::write(directory.path().join("settings"), "own").unwrap();

@@ -9,7 +9,7 @@ use std::net::{IpAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use crate::enrolment::{self, Token};
-use crate::install::{self, file};
+use crate::install;
 use crate::procedures::join;
 use crate::server::preflight::network::is_local;
 use anyhow::{Context as _, bail, ensure};
@@ -25,6 +25,7 @@ use holdfast_replicator::runtime::member_file;
 use super::redeem::{self, Identity};
 use super::token;
 use holdfast_cluster::commands::screen::{Flags, Screen};
+use holdfast_cluster::server::files::file;
 use holdfast_cluster::terminal::output::{complain, say};
 use holdfast_cluster::terminal::question;
 use holdfast_cluster::terminal::target::{self, block_on};
@@ -96,11 +97,7 @@ impl Join {
         let config = if into.join(install::CONFIG).exists() {
             install::write(into, &[], |config| install::check_machine(config, &say))?
         } else {
-            files::install(
-                into,
-                &[file(join::KEY_FILE, 0o600, enrolment::new_key()?)],
-                &mut Vec::new(),
-            )?;
+            files::install(into, &[file(join::KEY_FILE, 0o600, enrolment::new_key()?)])?;
             let key = read_pem(&key_file).context("reading join.key")?;
             let (ca, answer) = target::run(enrolment::enrol(token, &key))?;
             with_backups = answer
@@ -139,11 +136,7 @@ impl Join {
         ensure_address_is_local(&token.node, own)?;
         // Store the secret before the token is redeemed with it. `files::install` keeps that of an earlier run.
         let was_begun = key_file.exists();
-        files::install(
-            into,
-            &[file(join::KEY_FILE, 0o600, enrolment::new_key()?)],
-            &mut Vec::new(),
-        )?;
+        files::install(into, &[file(join::KEY_FILE, 0o600, enrolment::new_key()?)])?;
         let secret = read_pem(&key_file).context("reading join.key")?;
         let identity = match into.join(install::CONFIG).exists() {
             true => Ok(installed_identity(into)?),

@@ -5,7 +5,7 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
-use crate::install::{self, CONFIG, any_address, file};
+use crate::install::{self, CONFIG, any_address};
 use crate::server::preflight::network::is_local;
 use crate::server::{network_files, survey};
 use crate::timers;
@@ -19,6 +19,7 @@ use holdfast_system::clock::Clock;
 use holdfast_system::escape;
 
 use crate::commands::init::{Init, Placeholders, Profile, addresses, parse};
+use holdfast_cluster::server::files::file;
 use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::question;
 

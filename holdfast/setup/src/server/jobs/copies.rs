@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use holdfast_cluster::server::file_copy::tree;
 use holdfast_config::{Config, assignments};
 use holdfast_health::status::words;
 use holdfast_proto::software::{Entry, Tree};
@@ -19,7 +20,6 @@ use super::files::{CRON_D, Source, decode, encode, is_executable, is_periodic, n
 use super::text;
 use super::usage::Usage;
 use super::{Fate, Server};
-use holdfast_cluster::server::compared;
 
 const PREFIX: &str = "holdfast-";
 
@@ -201,7 +201,7 @@ impl Arrival {
 /// names.
 pub fn export(config: &Config) -> Vec<Tree> {
     let guarded = Server::of(config).map(|server| server.guarded()).unwrap_or_default();
-    let mut trees = compared::read_all(config, guarded.files.into_iter().map(|path| (String::new(), path)));
+    let mut trees = tree::read_all(config, guarded.files.into_iter().map(|path| (String::new(), path)));
     trees.extend(guarded.tables.iter().map(|(name, text)| Tree {
         path: format!("/{CRON_D}/{name}"),
         // A crontab may have a password.
@@ -275,11 +275,11 @@ fn install_file(config: &Config, tree: &Tree) -> Result<bool> {
     // `holdfast leave` switches a script off by its mode.
     let is_off = is_periodic(&path) && entry.mode & 0o100 != 0 && !is_executable(&path);
     let is_needed = match is_table(&path) {
-        true => !compared::is_present(tree),
+        true => !tree::is_present(tree),
         false => !exists || is_off,
     };
     if is_needed {
-        compared::write_all(config, &[(path, tree)])?;
+        tree::write_all(config, &[(path, tree)])?;
     }
     Ok(is_needed)
 }

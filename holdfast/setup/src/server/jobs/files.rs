@@ -15,8 +15,8 @@ use anyhow::{Context as _, Result};
 use holdfast_config::{assignments, atomic_file};
 use holdfast_system::{escape, links, mounts, transient};
 
-use holdfast_cluster::server::files::entries;
 use holdfast_cluster::server::{output, run};
+use holdfast_system::directories::entries;
 
 const CRONTAB: &str = "etc/crontab";
 pub(super) const CRON_D: &str = "etc/cron.d";

@@ -12,7 +12,8 @@ use super::edit::{self, Format};
 use super::reload::{Manager, set_remembered};
 use super::{assigning, cloud_init, is_leased, shown};
 use crate::server::preflight::network::interfaces;
-use holdfast_cluster::server::{compared, is_in_servers_network, run, services};
+use holdfast_cluster::server::file_copy::Replaced;
+use holdfast_cluster::server::{is_in_servers_network, run, services};
 
 struct Edit {
     file: PathBuf,
@@ -147,9 +148,7 @@ fn has_network(shown: &str, address: IpAddr, prefix: u8) -> bool {
 /// Writes the edited file, and returns the path of the old one. That must not be in the same directory, where the
 /// network manager might read it.
 fn replace(config: &Config, edit: &Edit) -> Result<PathBuf> {
-    let copy = compared::place_for_replaced(config)?
-        .join(edit.file.strip_prefix("/")?)
-        .path();
+    let copy = Replaced::new(config)?.place(&edit.file).path();
     services::write_file(&copy, &text::read_bytes(&edit.file)?, 0o600)?;
     holdfast_config::edit::replace(&edit.file, &edit.text)?;
     if edit.format == Format::NetworkManager {

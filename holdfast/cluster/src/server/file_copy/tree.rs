@@ -1,13 +1,13 @@
-//! Reads and replaces a unit's local files that should be equal on all nodes (`Unit::compared`), for
-//! `holdfast pbx sync`.
+//! Reads trees of local files on one node, and makes the same paths equal to them on another. `holdfast pbx sync` does
+//! that with the paths that the units compare (`Unit::compared`), and `migrate` and `join` with a PBX's other files and
+//! jobs.
 //!
-//! A *tree* is one compared path with everything below it, as a list of entries. Each entry's path is relative to the
-//! tree's root, which has the empty path.
+//! A *tree* is one path with everything below it, as a list of entries. Each entry's path is relative to the tree's
+//! root, which has the empty path.
 
 use std::ffi::OsStr;
-use std::io::{self, Read as _, Write as _};
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
-use std::os::unix::fs::{PermissionsExt as _, fchown};
+use std::io::{self, Read as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -15,16 +15,15 @@ use holdfast_config::{Config, ConfigError};
 use holdfast_proto::software::{Access, Entry, Files, Tree, Written};
 use holdfast_system::safe_path::RootedPath;
 use holdfast_system::{escape, links, readers};
-use rustix::fs::{FileType, OFlags, RenameFlags};
+use rustix::fs::FileType;
 
-use crate::server::{access, run};
+use super::{Replaced, access_of, access_of_parents, open, prepare_parents, put};
+use crate::server::run;
 
 /// The limit on the total size of the files that are read from one node, which must fit into one gRPC message.
 const BYTES_MAX: usize = 3 << 20;
 /// The files below these directories belong to packages.
 const PACKAGED: [&str; 4] = ["/bin", "/lib", "/sbin", "/usr"];
-/// This directory, next to the configuration, keeps the previous files.
-const REPLACED: &str = "replaced";
 
 fn load(file: &Path) -> Result<Config> {
     Ok(holdfast_config::load_without_keys(file).map_err(ConfigError::without_secrets)?)
@@ -113,19 +112,18 @@ fn read_tree(root: &RootedPath, room: &mut usize) -> Result<Vec<Entry>> {
             mode: entry.mode,
             uid: entry.uid,
             gid: entry.gid,
-        } = access::of(&file)?;
+        } = access_of(&file)?;
         match kind(&entry) {
             FileType::Directory => {
                 for child in file.entries()? {
                     pending.push(relative.join(child?.0));
                 }
             }
-            FileType::RegularFile => drop(
-                file.open_file(OFlags::RDONLY)?
+            FileType::RegularFile | FileType::Symlink => {
+                open(&file, entry.mode, 0)?
                     .take(*room as u64)
-                    .read_to_end(&mut entry.contents)?,
-            ),
-            FileType::Symlink => entry.contents = file.read_link()?.into_os_string().into_vec(),
+                    .read_to_end(&mut entry.contents)?;
+            }
             _ => bail!(
                 "{} is neither a file, a directory nor a link",
                 escape::path(file.path())
@@ -150,32 +148,28 @@ pub fn read(config_file: &Path) -> Result<Files> {
 /// Reads the tree at each path. The key that comes with a path identifies it across the nodes.
 pub fn read_all(config: &Config, paths: impl Iterator<Item = (String, PathBuf)>) -> Vec<Tree> {
     let mut room = BYTES_MAX;
-    let tree = |(key, path): (String, PathBuf)| {
-        let mut left = room;
-        let is_link = is_link_to_replicated(config, &path);
-        let entries = ensure_copyable(config, &path)
-            .and_then(|()| open_root(&path, is_link))
-            .and_then(|root| read_tree(&root, &mut left));
+    let mut fill = |tree: &mut Tree, path: &Path| {
+        ensure_copyable(config, path)?;
+        let root = open_root(path, is_link_to_replicated(config, path))?;
         // A tree that is refused is not sent, so it uses no room.
-        room = if entries.is_ok() { left } else { room };
-        Tree {
+        let mut left = room;
+        tree.entries = read_tree(&root, &mut left)?;
+        tree.parents = access_of_parents(&root).unwrap_or_default();
+        room = left;
+        anyhow::Ok(())
+    };
+    let read = |(key, path): (String, PathBuf)| {
+        let mut tree = Tree {
             key,
             path: path.to_string_lossy().into_owned(),
-            refusal: entries
-                .as_ref()
-                .err()
-                .map(|error| format!("{error:#}"))
-                .unwrap_or_default(),
-            parents: match entries {
-                Ok(_) => open_root(&path, is_link)
-                    .and_then(|root| Ok(access::of_parents(&root)?))
-                    .unwrap_or_default(),
-                Err(_) => Vec::new(),
-            },
-            entries: entries.unwrap_or_default(),
+            ..Tree::default()
+        };
+        if let Err(error) = fill(&mut tree, &path) {
+            tree.refusal = format!("{error:#}");
         }
+        tree
     };
-    paths.map(tree).collect()
+    paths.map(read).collect()
 }
 
 /// Replaces this node's compared paths with another node's trees. The paths come from this node's own configuration.
@@ -203,34 +197,25 @@ pub fn is_present(tree: &Tree) -> bool {
         })
 }
 
-/// Returns a directory that does not exist yet, for the files that one command replaces.
-pub fn place_for_replaced(config: &Config) -> Result<RootedPath> {
-    let replaced = RootedPath::open_root(&config.file.with_file_name(""))?.join(REPLACED);
-    let mut numbered = (1..).map(|number: u32| replaced.join(number.to_string()));
-    numbered
-        .find(|it| !matches!(it.find(), Ok(Some(_))))
-        .context("no name is free")
-}
-
 pub fn write_all(config: &Config, trees: &[(PathBuf, &Tree)]) -> Result<Written> {
-    let kept = place_for_replaced(config)?;
+    let replaced = Replaced::new(config)?;
     for (path, tree) in trees {
         let replaces_link = is_link_to_replicated(config, path);
         let written = ensure_copyable(config, path)
-            .and_then(|()| write_tree(path, replaces_link, &tree.entries, &tree.parents, &kept));
+            .and_then(|()| write_tree(path, replaces_link, &tree.entries, &tree.parents, &replaced));
         written.with_context(|| format!("writing {}", escape::path(path)))?;
     }
     let changes_firewall = trees.iter().any(|(path, _)| path.starts_with("/etc/firewalld"));
     if changes_firewall && run(&["firewall-cmd", "--state"]).is_ok() {
         run(&["firewall-cmd", "--reload"]).context("the files were written, but the firewall was not reloaded")?;
     }
-    let kept_in = kept.find()?.map(|_| escape::path(kept.path())).unwrap_or_default();
+    let kept_in = replaced.shown()?.unwrap_or_default();
     Ok(Written { kept_in })
 }
 
-/// Makes the tree at `path` equal to `wanted`, and saves the replaced files below `kept`. With `replaces_link`, the
+/// Makes the tree at `path` equal to `wanted`, and saves the previous files in `kept`. With `replaces_link`, the
 /// link at `path` is replaced instead of what it leads to.
-fn write_tree(path: &Path, replaces_link: bool, wanted: &[Entry], parents: &[Access], kept: &RootedPath) -> Result<()> {
+fn write_tree(path: &Path, replaces_link: bool, wanted: &[Entry], parents: &[Access], kept: &Replaced) -> Result<()> {
     let is_below = |entry: &Entry| {
         Path::new(OsStr::from_bytes(&entry.path))
             .components()
@@ -240,7 +225,7 @@ fn write_tree(path: &Path, replaces_link: bool, wanted: &[Entry], parents: &[Acc
     let root = open_root(path, replaces_link || is_link(wanted))?;
     let present = read_tree(&root, &mut { BYTES_MAX })?;
     if !wanted.is_empty() {
-        access::prepare_parents(&root, parents)?;
+        prepare_parents(&root, parents)?;
     }
     // A directory that exists must protect the new files in it as its original does.
     for new in wanted.iter().filter(|new| kind(new) == FileType::Directory) {
@@ -248,18 +233,18 @@ fn write_tree(path: &Path, replaces_link: bool, wanted: &[Entry], parents: &[Acc
             .iter()
             .any(|old| is_equal(old, new) && old.mode & !new.mode & 0o077 != 0)
         {
-            put(&below(&root, new), new)?;
+            put_entry(&below(&root, new), new)?;
         }
     }
     // Save and remove the entries that differ. The reverse order empties each directory before it is removed.
-    let copies = kept.join(path.strip_prefix("/")?);
+    let copies = kept.place(path);
     for old in present
         .iter()
         .rev()
         .filter(|old| !wanted.iter().any(|new| is_equal(old, new)))
     {
         if kind(old) != FileType::Directory {
-            put(&below(&copies, old), old)?;
+            put_entry(&below(&copies, old), old)?;
         }
         // A file that another file replaces is not removed first, so that its path exists at all times.
         match wanted.iter().find(|new| new.path == old.path).map(kind) {
@@ -274,41 +259,21 @@ fn write_tree(path: &Path, replaces_link: bool, wanted: &[Entry], parents: &[Acc
             .iter()
             .any(|old| is_equal(old, new) && has_same_readers(old, new));
         if !is_in_place {
-            put(&below(&root, new), new)?;
+            put_entry(&below(&root, new), new)?;
         }
     }
     Ok(())
 }
 
-/// Creates or replaces one file, link or directory. Missing parent directories are private.
-fn put(file: &RootedPath, entry: &Entry) -> io::Result<()> {
-    if let Some(parent) = file.parent() {
-        parent.create_directories(&mut |_| Ok(()))?;
-    }
-    let (new, mode) = (file.with_suffix(".holdfast-new"), entry.mode & 0o777);
-    if kind(entry) == FileType::Directory {
-        file.create_directory()?;
-        return file.set_directory_access((entry.uid, entry.gid), mode);
-    }
-    if new.find()?.is_some() {
-        new.remove_file()?;
-    }
-    if kind(entry) == FileType::Symlink {
-        new.create_symlink(Path::new(OsStr::from_bytes(&entry.contents)))?;
-    } else {
-        let mut out = new.create_new()?;
-        out.write_all(&entry.contents)?;
-        fchown(&out, Some(entry.uid), Some(entry.gid))?;
-        out.set_permissions(std::fs::Permissions::from_mode(mode))?;
-        out.sync_all()?;
-    }
-    new.rename(file, RenameFlags::empty())?;
-    file.sync_parent()
+pub fn put_entry(file: &RootedPath, entry: &Entry) -> io::Result<()> {
+    let Entry { mode, uid, gid, .. } = *entry;
+    put(file, Access { mode, uid, gid }, &entry.contents[..])
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
 
@@ -329,14 +294,15 @@ mod tests {
             fs::write(path(name), text).unwrap();
         }
         std::os::unix::fs::symlink("/nowhere", path("a/link")).unwrap();
+        std::os::unix::fs::lchown(path("a/link"), Some(60104), None).unwrap();
         fs::set_permissions(path("b/same"), fs::Permissions::from_mode(0o600)).unwrap();
         let read = |name| read_tree(&open_root(&path(name), false).unwrap(), &mut { BYTES_MAX }).unwrap();
-        let kept = RootedPath::open_root(top.path()).unwrap().join("kept");
+        let kept = Replaced(RootedPath::open_root(top.path()).unwrap().join("kept"));
         for target in ["b", "new/c"] {
             write_tree(&path(target), false, &read("a"), &[], &kept).unwrap();
             assert_eq!(read(target), read("a"));
         }
-        let copies = kept.path().join(path("b").strip_prefix("/").unwrap());
+        let copies = kept.place(&path("b")).path();
         let old = ["changed", "kind", "extra/file"].map(|name| fs::read_to_string(copies.join(name)).unwrap());
         assert_eq!(old, ["old", "3", "4"]);
         assert!(!copies.join("same").exists());
@@ -362,11 +328,11 @@ mod tests {
         fs::write(original.path(), "secret").unwrap();
         let (entries, parents) = (
             read_tree(&original, &mut 1000).unwrap(),
-            access::of_parents(&original).unwrap(),
+            access_of_parents(&original).unwrap(),
         );
-        let copy = |name| write_tree(&path(name).path(), false, &entries, &parents, &path("kept"));
+        let copy = |name| write_tree(&path(name).path(), false, &entries, &parents, &Replaced(path("kept")));
         copy("new/file").unwrap();
-        assert_eq!(access::of(&path("new")).unwrap().mode & 0o777, 0o700);
+        assert_eq!(access_of(&path("new")).unwrap().mode & 0o777, 0o700);
         assert!(copy("open/file").is_err() && !path("open/file").path().exists());
     }
 }
