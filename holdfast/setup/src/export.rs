@@ -231,10 +231,8 @@ fn create_output(out: &Path) -> anyhow::Result<(RootedPath, File)> {
     let create = |path: RootedPath| path.create_directories(&mut |_| Ok(())).and_then(|()| path.to_root());
     let root = RootedPath::anywhere(out).and_then(create);
     let root = root.with_context(|| format!("creating {}", escape::path(out)))?;
-    let mut entries = root
-        .entries()
-        .with_context(|| format!("listing {}", escape::path(out)))?;
-    if entries.next().is_some() {
+    let is_empty = root.is_empty_except(&[]);
+    if !is_empty.with_context(|| format!("listing {}", escape::path(out)))? {
         bail!(
             "{} is not empty; name a new directory with --out, so that nothing is overwritten",
             escape::path(out)

@@ -19,4 +19,4 @@ mod walk;
 pub use node::Node;
 pub use resolve::resolve;
 pub use rooted::{Entries, RootedPath, unless_missing};
-pub use walk::{TooDeep, Walk, is_too_deep};
+pub use walk::{TooDeep, Walk, is_too_deep, walk};

@@ -177,6 +177,13 @@ impl RootedPath {
         fs::read_dir(path_of(&self.open(OFlags::PATH | OFlags::DIRECTORY)?)).map(Entries)
     }
 
+    /// Returns true if the directory has no entries other than these.
+    pub fn is_empty_except(&self, names: &[&str]) -> io::Result<bool> {
+        let is_named = |(name, _): &(OsString, _)| names.iter().any(|named| name == named);
+        let other = self.entries()?.find(|entry| !entry.as_ref().is_ok_and(is_named));
+        Ok(other.transpose()?.is_none())
+    }
+
     pub fn read_link(&self) -> io::Result<PathBuf> {
         let (parent, name) = self.split()?;
         Ok(OsString::from_vec(rustix::fs::readlinkat(parent, name, Vec::new())?.into_bytes()).into())

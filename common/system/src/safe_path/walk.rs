@@ -65,6 +65,23 @@ impl fmt::Display for TooDeep {
 
 impl std::error::Error for TooDeep {}
 
+/// Calls `each` for everything below `top`, and enters the directories for which it returns true. Any error ends the
+/// walk.
+pub fn walk<E: From<io::Error>>(
+    top: &RootedPath,
+    mut each: impl FnMut(&RootedPath, FileType) -> Result<bool, E>,
+) -> Result<(), E> {
+    let mut walk = Walk::default();
+    walk.enter(top)?;
+    while let Some(entry) = walk.next() {
+        let (path, kind) = entry?;
+        if each(&path, kind)? && kind.is_dir() {
+            walk.enter(&path)?;
+        }
+    }
+    Ok(())
+}
+
 /// Lists the directories that it is told to enter, depth first. It holds one open directory for each level, however wide
 /// the tree is.
 #[derive(Default)]

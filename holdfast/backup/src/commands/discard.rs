@@ -70,7 +70,7 @@ impl Discard {
             to_delete
                 .iter()
                 .try_for_each(holdfast_system::safe_path::RootedPath::remove_tree)?;
-            if found.is_dir() && top.entries()?.next().is_none() {
+            if found.is_dir() && top.is_empty_except(&[])? {
                 top.remove_directory()?;
             }
             mount.open_directory()?.sync_all()

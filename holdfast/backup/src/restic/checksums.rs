@@ -9,11 +9,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_recordings::deletions::digest;
-use holdfast_system::safe_path::RootedPath;
+use holdfast_system::safe_path::{RootedPath, walk};
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
-use super::inventory::walk;
 use holdfast_setup::import::attributes;
 
 const FILE: &str = "checksums";
@@ -80,7 +79,7 @@ fn xor_of_digests(files: &RootedPath, each: fn(&RootedPath) -> Result<u128>) -> 
     let mut sum = each(files)?;
     walk(files, |path, _| {
         sum ^= each(path)?;
-        Ok(true)
+        anyhow::Ok(true)
     })?;
     Ok(sum)
 }

@@ -22,11 +22,10 @@ use holdfast_proto::recordings::{Attributes, DeletionsRequest};
 use holdfast_recordings::RecordingId;
 use holdfast_recordings::deletions::{self, Deletion, digest, identity};
 use holdfast_system::escape;
-use holdfast_system::safe_path::{RootedPath, is_too_deep};
+use holdfast_system::safe_path::{RootedPath, is_too_deep, unless_missing, walk};
 use rustix::fs::{OFlags, RenameFlags};
 use tonic::transport::Channel;
 
-use super::inventory::walk;
 use super::site::{self, Site};
 use super::{Backup, Failed, Repository, checksums};
 use holdfast_cluster::client::nodes::Nodes;
@@ -115,9 +114,7 @@ async fn read_records(
 
 /// Replaces the list of this name in `work` with that of the backup.
 fn fetch_list(repository: &Repository, backup: &Backup, work: &RootedPath, name: &str) -> Result<()> {
-    if work.join(name).find()?.is_some() {
-        work.join(name).remove_file()?;
-    }
+    unless_missing(work.join(name).remove_file())?;
     let file = work.join(name).create_new()?;
     let mut dump = site::dump(repository, backup, name)?.with_context(|| format!("it has no list of {name}"))?;
     repository

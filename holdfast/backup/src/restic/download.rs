@@ -121,20 +121,9 @@ pub(super) fn ensure_whole(repository: &Repository, backup: &Backup, mut each: i
 /// Downloads the selected files into `work`, and returns their top directory, opened as a root. Everything else in
 /// `work` is deleted.
 ///
-/// A finished download of the same selection is reused if it is intact.
-pub fn download(
-    repository: &Repository,
-    backup: &Backup,
-    rules: &Rules,
-    mount: &RootedPath,
-    work: &RootedPath,
-    observer: &dyn Observer,
-) -> Result<RootedPath> {
-    download_with_empty(repository, backup, rules, &[], mount, work, observer)
-}
-
-/// Like `download`, but the directories in `empty`, which the selection excludes, are created without their contents.
-pub(super) fn download_with_empty(
+/// A finished download of the same selection is reused if it is intact. The directories in `empty`, which the selection
+/// excludes, are created without their contents.
+pub(crate) fn download(
     repository: &Repository,
     backup: &Backup,
     rules: &Rules,
@@ -270,14 +259,10 @@ fn fetch(
 
 /// Removes a directory's default ACL, which the files that restic writes into it would inherit.
 fn remove_default_acl(directory: &RootedPath) -> Result<()> {
-    if directory.metadata().is_ok()
-        && directory
-            .node()?
-            .attribute_names()?
-            .iter()
-            .any(|name| name == DEFAULT_ACL)
+    if let Ok(node) = directory.node()
+        && node.attribute_names()?.iter().any(|name| name == DEFAULT_ACL)
     {
-        directory.node()?.remove_attribute(DEFAULT_ACL)?;
+        node.remove_attribute(DEFAULT_ACL)?;
     }
     Ok(())
 }

@@ -19,13 +19,12 @@ use holdfast_proto::backups::{CarriedHold, CarriedList, ExportRequest, ImportReq
 use holdfast_recordings::carried;
 use holdfast_system::escape;
 use holdfast_system::program::Output;
-use holdfast_system::safe_path::RootedPath;
+use holdfast_system::safe_path::{RootedPath, walk};
 use prost::Message as _;
 use tonic::Code;
 
 use super::checksums::hash_file;
 use super::deleted::{newest_then_sparser, write_list};
-use super::inventory::walk;
 use super::site::{self, Site};
 use super::{Backup, Repository};
 use holdfast_cluster::client::nodes::Nodes;
@@ -136,7 +135,7 @@ impl Holds {
         walk(files, |path, _| {
             let found = path.metadata()?;
             modified.insert((found.mtime(), found.mtime_nsec()));
-            Ok(true)
+            anyhow::Ok(true)
         })?;
         list.times
             .retain(|time| modified.contains(&(time.mtime_s, time.mtime_ns.into())));

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::fs::FileType;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
@@ -11,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_system::escape;
-use holdfast_system::safe_path::{RootedPath, Walk, is_too_deep};
+use holdfast_system::safe_path::{RootedPath, is_too_deep, walk};
 
 use super::repository::literal;
 use holdfast_setup::import::attributes;
@@ -26,19 +25,6 @@ const LINKS_MAX: usize = 200;
 const ATTRIBUTE_BYTES_MAX: usize = 4000;
 /// The bytes that each attribute is counted with in addition to its name and value.
 const ATTRIBUTE_OVERHEAD: usize = 24;
-
-/// Calls `each` for everything below `top`, and enters the directories for which it returns true.
-pub(super) fn walk(top: &RootedPath, mut each: impl FnMut(&RootedPath, FileType) -> Result<bool>) -> Result<()> {
-    let mut walk = Walk::default();
-    walk.enter(top)?;
-    while let Some(entry) = walk.next() {
-        let (path, kind) = entry?;
-        if each(&path, kind)? && kind.is_dir() {
-            walk.enter(&path)?;
-        }
-    }
-    Ok(())
-}
 
 /// The part of the tree that a backup leaves out, so that it has no path that is too long: everything below `directory`
 /// that has at least `depth` components. One pattern covers that, however many such paths there are.
@@ -121,7 +107,7 @@ impl Inventory {
                     file_with_large_attributes = Some(path.relative().to_owned());
                 }
                 entries += u64::from(is_saved && !links.contains(path.relative()));
-                Ok(is_saved)
+                anyhow::Ok(is_saved)
             })?;
             anyhow::Ok(entries)
         };

@@ -20,7 +20,8 @@ mod standalone;
 mod state;
 mod upkeep;
 
-pub use download::{check_room, download};
+pub use download::check_room;
+pub(crate) use download::download;
 pub use history::check_current;
 pub use job::{Job, Source, check_name, check_releasable, release};
 pub use origin::{Backup, Listed, Origin};

@@ -15,11 +15,11 @@ use holdfast_health::status::Record;
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::control::ListClassesRequest;
 use holdfast_system::escape;
-use holdfast_system::safe_path::RootedPath;
+use holdfast_system::safe_path::{RootedPath, unless_missing};
 use serde::{Deserialize, Serialize};
 
 use super::{Backup, Repository};
-use crate::restore::SavedClasses;
+use crate::restore::{SavedClasses, paths_and_classes};
 use holdfast_cluster::Observer;
 use holdfast_cluster::client::nodes::Nodes;
 use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
@@ -94,15 +94,10 @@ impl Site {
             .await?;
         let cluster = Cluster::of(&status);
         let own = &cluster.asked().context("the daemon does not describe itself")?.status;
-        let all = classes
-            .configured
-            .iter()
-            .map(|configured| (&configured.path, &configured.class))
-            .chain(classes.given.iter().map(|given| (&given.path, &given.class)));
         let mut site = Self {
             configuration: text::read(own.config_file.as_ref())?,
             config_file: own.config_file.clone().into(),
-            recordings: all
+            recordings: paths_and_classes(&classes)
                 .filter(|(_, class)| *class == "recordings")
                 .map(|(path, _)| path.clone())
                 .collect(),
@@ -199,9 +194,7 @@ impl SiteFiles {
             directory: parent.join(DIRECTORY),
             lacks: None,
         };
-        if this.directory.find()?.is_some() {
-            this.directory.remove_tree()?;
-        }
+        unless_missing(this.directory.remove_tree())?;
         this.directory.create_directory()?;
         if let Err(error) = this.fill(snapshot, socket) {
             observer.note(&format!(

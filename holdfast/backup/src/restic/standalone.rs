@@ -19,7 +19,7 @@ use holdfast_system::safe_path::RootedPath;
 use rustix::fs::{FlockOperation, RenameFlags};
 
 use super::deleted::Filter;
-use super::download::download_with_empty;
+use super::download::download;
 use super::holds::Holds;
 use super::origin::now;
 use super::{Backup, Failed, Repository, SNAPSHOT, check_room, checksums, site, site::Site};
@@ -71,10 +71,7 @@ impl Standalone<'_> {
         let (target, work) = self.directories().with_context(|| format!("--to {name}"))?;
 
         // The target must be empty, or have a part of the same backup from an earlier run.
-        let is_used = |entry: std::io::Result<(std::ffi::OsString, _)>| {
-            !entry.is_ok_and(|(name, _)| name == WORK || name == "lost+found")
-        };
-        let is_empty = || anyhow::Ok(target.find()?.is_none() || !target.entries()?.any(is_used));
+        let is_empty = || anyhow::Ok(target.find()?.is_none() || target.is_empty_except(&[WORK, "lost+found"])?);
         let begun = if is_empty()? {
             None
         } else {
@@ -253,7 +250,7 @@ impl Standalone<'_> {
                 selection,
                 ..Rules::default()
             };
-            let files = download_with_empty(
+            let files = download(
                 repository,
                 backup,
                 &rules,

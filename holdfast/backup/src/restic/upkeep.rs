@@ -13,7 +13,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_health::status::backups::{AppendOnly, Attempts, Check, Prune, Share, State};
 use holdfast_health::status::words;
-use holdfast_system::clock::Clock;
 use serde::{Deserialize, Serialize};
 
 use super::locks::{self, Need};
@@ -21,6 +20,7 @@ use super::origin::now;
 use super::state::{Records, Turn};
 use super::{Listed, Origin, Repository, SNAPSHOT, prune};
 use holdfast_cluster::Observer;
+use holdfast_system::clock::unix_ms;
 
 const TURN: &str = "backup-upkeep";
 const DAYS: &str = "HOLDFAST_BACKUP_VERIFY_DAYS";
@@ -83,10 +83,6 @@ impl Found {
             .rfind(|listed| listed.origin == Origin::Own)
             .map_or(0, |listed| listed.backup.unix_ms())
     }
-}
-
-fn unix_ms() -> u64 {
-    Clock::read().now_unix_ms
 }
 
 impl Upkeep<'_> {

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_system::escape;
-use holdfast_system::safe_path::{RootedPath, Walk};
+use holdfast_system::safe_path::{RootedPath, walk};
 use rustix::fs::RenameFlags;
 
 use holdfast_cluster::client::classes::CLASS;
@@ -88,16 +88,12 @@ pub fn measure(path: &RootedPath) -> io::Result<(u64, u64)> {
     }
     let mut files = 0;
     let mut bytes = 0;
-    let mut walk = Walk::default();
-    walk.enter(path)?;
-    while let Some(entry) = walk.next() {
-        let (path, kind) = entry?;
-        if kind.is_dir() {
-            walk.enter(&path)?;
-        } else {
+    walk(path, |path, kind| {
+        if !kind.is_dir() {
             files += 1;
             bytes += path.metadata()?.len();
         }
-    }
+        io::Result::Ok(true)
+    })?;
     Ok((files, bytes))
 }

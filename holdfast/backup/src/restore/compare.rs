@@ -19,7 +19,7 @@ use holdfast_system::escape;
 use holdfast_system::safe_path::{RootedPath, TooDeep, is_too_deep, unless_missing};
 use rustix::fs::{OFlags, RenameFlags};
 
-use super::{Action, DATABASE_MARKERS, Extent, Plan, Selection, aside};
+use super::{Action, DATABASE_MARKERS, Extent, Plan, Selection, aside, paths_and_classes};
 use holdfast_cluster::Observer;
 use holdfast_setup::import::{self, DeepPaths, Exclusions};
 
@@ -51,12 +51,8 @@ impl Rules {
     /// all other files.
     pub fn new(classes: &Classes, keeps_newer: bool, selection: Selection) -> Self {
         // A directory that was renamed to a configured path keeps its old class, so the configuration counts too.
-        let configured = classes
-            .configured
-            .iter()
-            .map(|configured| (&configured.path, &configured.class));
         let mut kinds = BTreeMap::new();
-        for (path, class) in configured.chain(classes.given.iter().map(|given| (&given.path, &given.class))) {
+        for (path, class) in paths_and_classes(classes) {
             let kind = kinds.entry(path.clone()).or_insert(Kind::Plain);
             match class.as_str() {
                 "recordings" if keeps_newer => *kind = Kind::Recordings,
@@ -320,7 +316,8 @@ impl Comparison<'_> {
             too_deep: DeepPaths::Copied,
             removal: Some(&|file| aside::move_file(self.mount, restore, file)),
         };
-        import::copy_tree(self.backup, self.mount, &exclusions, observer)
+        let last = true;
+        import::copy_tree(self.backup, self.mount, &exclusions, last, observer)
     }
 
     /// Returns a path of the form `NAME.before-restore-N.EXT` that neither the mount nor the backup has.

@@ -20,6 +20,7 @@ mod tests;
 
 pub(crate) use classes::SavedClasses;
 pub use compare::{Comparison, Rules};
+pub(crate) use plan::paths_and_classes;
 pub use plan::{Action, Plan};
 pub(crate) use selection::Extent;
 pub use selection::Selection;

@@ -62,6 +62,13 @@ fn push_some(lines: &mut Vec<String>, all: impl ExactSizeIterator<Item = String>
     }
 }
 
+/// Returns each directory's escaped path and class: first as the configuration names them, and then as the file system
+/// has them.
+pub(crate) fn paths_and_classes(classes: &Classes) -> impl Iterator<Item = (&String, &String)> {
+    let configured = classes.configured.iter().map(|rule| (&rule.path, &rule.class));
+    configured.chain(classes.given.iter().map(|given| (&given.path, &given.class)))
+}
+
 impl Plan {
     /// Returns the space that the restore needs. It frees none, because everything that it removes is set aside.
     pub fn bytes_needed(&self) -> u64 {
@@ -71,13 +78,7 @@ impl Plan {
     /// Returns true if the restore writes logs or recordings. A nearly full mount refuses those before other files,
     /// once its free space is below their *floor*.
     pub fn writes_above_floor(&self, classes: &Classes) -> bool {
-        // `configured` has the classes that the configuration names, and `given` those that directories have in the
-        // file system.
-        let configured = classes
-            .configured
-            .iter()
-            .map(|configured| (&configured.path, &configured.class));
-        let all = configured.chain(classes.given.iter().map(|given| (&given.path, &given.class)));
+        let all = paths_and_classes(classes);
         let limited = Vec::from_iter(all.filter(|(_, class)| ["logs", "recordings"].contains(&class.as_str())));
         self.steps.iter().any(|(action, path)| {
             let path = PathBuf::from(escape::path(path));

@@ -67,7 +67,7 @@ pub struct Imported {
 impl Import<'_> {
     /// Makes one pass.
     pub fn run(&self, observer: &dyn Observer) -> anyhow::Result<Imported> {
-        self.pass(&[], observer, |into, volumes| Ok(finish(into, volumes)?))
+        self.pass(&[], observer, finish)
     }
 
     /// Like `run`, for one of several directories that are imported together. A symbolic link may lead into the
@@ -93,7 +93,7 @@ impl Import<'_> {
         &self,
         others: &[PathBuf],
         observer: &dyn Observer,
-        conclude: impl FnOnce(&RootedPath, &[RootedPath]) -> anyhow::Result<()>,
+        conclude: impl FnOnce(&RootedPath, &[RootedPath]) -> Result<()>,
     ) -> anyhow::Result<Imported> {
         let source = open_source(self.source)?;
         let mount = RootedPath::open_root(self.mount).map_err(|error| failed("opening", self.mount, error))?;
@@ -153,35 +153,8 @@ pub(crate) fn unmark(into: &Path, volumes: &[OsString]) -> Result<()> {
 }
 
 /// Makes `into` a verified copy of `source`, except for the `exclusions`. Both paths must have been opened as roots.
+/// Only the `last` pass fails if the source changes.
 pub fn copy_tree(
-    source: &RootedPath,
-    into: &RootedPath,
-    exclusions: &Exclusions<'_>,
-    observer: &dyn Observer,
-) -> anyhow::Result<()> {
-    let plan = pass::Plan {
-        source,
-        into,
-        last: true,
-        thorough: false,
-        accept: false,
-        exclusions,
-        others: &[],
-    };
-    let (report, outcome) = pass::run(&plan, observer)?;
-    // Only the root cause is kept, because the advice in the pass's error is meant for `holdfast import`.
-    outcome.map_err(|error| anyhow::anyhow!("copying into the mount: {}", error.root_cause()))?;
-    anyhow::ensure!(
-        report.is_whole(false),
-        "some files were not copied:\n{}",
-        report.findings(None)
-    );
-    Ok(())
-}
-
-/// Makes one pass from the mount to a local directory. Both paths must have been opened as roots. Only the `last` pass
-/// fails if the source changes.
-pub(crate) fn copy_out(
     source: &RootedPath,
     into: &RootedPath,
     exclusions: &Exclusions<'_>,
@@ -198,6 +171,7 @@ pub(crate) fn copy_out(
         others: &[],
     };
     let (report, outcome) = pass::run(&plan, observer)?;
+    // Only the root cause is kept, because the advice in the pass's error is meant for `holdfast import`.
     outcome.map_err(|error| anyhow::anyhow!("copying to {}: {}", escape::path(into.path()), error.root_cause()))?;
     let has_succeeded = if last {
         report.is_whole(false)
@@ -205,7 +179,7 @@ pub(crate) fn copy_out(
         !report.has_problems()
     };
     anyhow::ensure!(has_succeeded, "some files were not copied:\n{}", report.findings(None));
-    Ok(rustix::fs::syncfs(into.open_directory()?)?)
+    Ok(())
 }
 
 fn failed(what: &'static str, path: &Path, source: impl Into<std::io::Error>) -> Error {
@@ -277,14 +251,8 @@ fn prepare_target(source: &RootedPath, target: &RootedPath) -> Result<(RootedPat
     let held = held.ok_or_else(|| refuse("another import into this directory is running; wait until it ends"))?;
     let is_empty = |path: &RootedPath| {
         // A newly formatted volume has only lost+found, and counts as empty.
-        let is_other =
-            |entry: &std::io::Result<(OsString, _)>| !matches!(entry, Ok((name, _)) if name == pass::LOST_FOUND);
-        let other = path
-            .entries()
-            .and_then(|mut entries| entries.find(is_other).transpose());
-        other
-            .map(|other| other.is_none())
-            .map_err(|error| failed("reading", &path.path(), error))
+        let is_empty = path.is_empty_except(&[pass::LOST_FOUND]);
+        is_empty.map_err(|error| failed("reading", &path.path(), error))
     };
     let own_marker = [
         source.path().as_os_str().as_encoded_bytes(),

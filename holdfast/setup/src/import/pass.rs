@@ -218,10 +218,8 @@ fn check_room(plan: &Plan<'_>, bytes: u64) -> anyhow::Result<()> {
     let into = escape::path(plan.into.path());
     let empty = plan
         .into
-        .entries()
-        .with_context(|| format!("reading {into}"))?
-        .next()
-        .is_none();
+        .is_empty_except(&[])
+        .with_context(|| format!("reading {into}"))?;
     let space = plan
         .into
         .open_directory()

@@ -44,21 +44,19 @@ fn get(from: &AtomicU64) -> u64 {
     from.load(Ordering::Relaxed)
 }
 
-fn locked(list: &Mutex<Vec<String>>) -> parking_lot::MutexGuard<'_, Vec<String>> {
-    list.lock()
-}
-
 impl Report {
     pub(super) fn problem(&self, path: &RootedPath, what: &str) {
-        locked(&self.problems).push(format!("{}: {what}", escape::path(path.path())));
+        self.problems
+            .lock()
+            .push(format!("{}: {what}", escape::path(path.path())));
     }
 
     pub(super) fn note(&self, path: &RootedPath, what: &str) {
-        locked(&self.notes).push(format!("{}: {what}", escape::path(path.path())));
+        self.notes.lock().push(format!("{}: {what}", escape::path(path.path())));
     }
 
     pub(super) fn changing(&self, path: &RootedPath) {
-        locked(&self.changing).push(escape::path(path.path()));
+        self.changing.lock().push(escape::path(path.path()));
     }
 
     pub(super) fn volume(&self, copy: &RootedPath) {
@@ -71,11 +69,11 @@ impl Report {
 
     /// Returns true if nothing has changed during the pass, and everything was imported or the losses are `accepted`.
     pub(super) fn is_whole(&self, accepted: bool) -> bool {
-        locked(&self.changing).is_empty() && (accepted || locked(&self.problems).is_empty())
+        self.changing.lock().is_empty() && (accepted || self.problems.lock().is_empty())
     }
 
     pub(super) fn has_problems(&self) -> bool {
-        !locked(&self.problems).is_empty()
+        !self.problems.lock().is_empty()
     }
 
     /// Returns the content of the report file, with one finding on each line.
@@ -86,7 +84,7 @@ impl Report {
             ("changing", &self.changing),
             ("note", &self.notes),
         ] {
-            for line in locked(list).iter() {
+            for line in list.lock().iter() {
                 out.push_str(&format!("{kind}\t{line}\n"));
             }
         }
@@ -112,13 +110,13 @@ impl Report {
             get(&self.removed),
         );
         out.push_str(&self.findings(file));
-        let (problems, changing) = (locked(&self.problems), locked(&self.changing));
+        let (problems, changing) = (self.problems.lock(), self.changing.lock());
         out.push_str(&match (last, problems.is_empty(), changing.is_empty()) {
             (true, true, true) => format!(
                 "The import is complete{} and on two disks. Keep the source until you no longer need a rollback.\nDo \
                  not start the PBX yet, because it would still use {}. Continue with \"Import by hand\" in \
                  docs/migrate.md; vip-agent then starts the PBX.\n",
-                if locked(&self.notes).is_empty() {
+                if self.notes.lock().is_empty() {
                     ""
                 } else {
                     ", except for the notes above,"
@@ -153,7 +151,7 @@ impl Report {
     /// Returns the first problems and notes, which a further pass would find too.
     pub(super) fn lasting_findings(&self) -> String {
         let mut out = String::new();
-        let (problems, notes) = (locked(&self.problems), locked(&self.notes));
+        let (problems, notes) = (self.problems.lock(), self.notes.lock());
         for (what, list) in [("not imported", &problems), ("note", &notes)] {
             for line in list.iter().take(SHOWN) {
                 out.push_str(&format!("{what}: {line}\n"));
@@ -168,7 +166,7 @@ impl Report {
     /// Returns the findings for the operator, including the changing files. They also apply to a pass that ended early.
     pub(super) fn findings(&self, file: Option<&Path>) -> String {
         let mut out = self.lasting_findings();
-        let changing = locked(&self.changing);
+        let changing = self.changing.lock();
         if !changing.is_empty() {
             out.push_str(&format!(
                 "changed during the import: {}, such as {}\n",

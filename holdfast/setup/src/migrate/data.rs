@@ -13,10 +13,12 @@ use holdfast_cluster::server::old_data::{aside, is_occupied};
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Config, service_files};
 use holdfast_health::status::words;
+use holdfast_system::directories::create_like;
 use holdfast_system::escape;
+use holdfast_system::safe_path::RootedPath;
 use serde::{Deserialize, Serialize};
 
-use super::{Facts, parents};
+use super::Facts;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub enum Data {
@@ -107,12 +109,17 @@ impl Data {
         }
     }
 
-    /// Creates the directories above the copies.
+    /// Creates the directories above the copies. Each gets the owner and mode of its original, so the same users can
+    /// pass through it.
     pub(crate) fn create_parents(&self, mount: &Path) -> Result<()> {
         let Self::Bound(directories) = self else { return Ok(()) };
         directories.iter().try_for_each(|directory| {
             let what = || format!("creating the directories above the copy of {}", escape::path(directory));
-            parents::create_parents(mount, directory).with_context(what)
+            let original = directory.parent().unwrap_or(directory);
+            let copy = RootedPath::open_root(mount)
+                .with_context(what)?
+                .join(self.path_in_mount(original));
+            create_like(&copy, original).with_context(what)
         })
     }
 

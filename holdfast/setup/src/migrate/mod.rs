@@ -10,7 +10,6 @@ pub(crate) mod left_behind;
 pub(crate) mod named_files;
 pub mod old_pbx;
 pub mod ownership;
-pub mod parents;
 pub mod projects;
 pub mod users;
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_system::escape;
-use holdfast_system::safe_path::RootedPath;
+use holdfast_system::safe_path::{RootedPath, unless_missing};
 use rustix::fs::RenameFlags;
 
 use super::download::Download;
@@ -77,9 +77,7 @@ impl Get<'_> {
             Ok(copy.sync_parent()?)
         };
         let fetched: Result<()> = fetch();
-        let removed = work
-            .find()
-            .and_then(|found| found.map_or(Ok(()), |_| work.remove_tree()));
+        let removed = unless_missing(work.remove_tree());
         fetched.with_context(|| {
             format!(
                 "cannot get {name} from the backup {:.8}. --from names another one of `holdfast backup list`",

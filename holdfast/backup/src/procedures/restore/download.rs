@@ -36,7 +36,7 @@ impl Download<'_> {
         let repository = self.repository;
         let backup = self.backup;
         let say = &|line: &str| cx.say(line);
-        let files = restic::download(repository, backup, rules, mount, work, cx.console)?;
+        let files = restic::download(repository, backup, rules, &[], mount, work, cx.console)?;
         let mut filter = Filter::new(repository, backup, &files, work, say)?;
         // The cluster remembers only the recent deletions in its own file system. For an older or a foreign backup,
         // later backups and the archives, which know all deletions, are asked too.

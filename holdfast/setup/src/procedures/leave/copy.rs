@@ -3,7 +3,7 @@
 //! Each directory in the units' `binds` has its own copy, and the rest of the mount has one more. A copy is
 //! made next to its directory, or below the directory that the operator names with `--to`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -185,6 +185,16 @@ impl LocalCopy {
         } else {
             DeepPaths::Refused
         };
+        let copy_out = |source: &RootedPath, target: &RootedPath, paths| {
+            let into = target.to_root()?;
+            let exclusions = Exclusions {
+                paths,
+                too_deep,
+                ..Exclusions::default()
+            };
+            import::copy_tree(source, &into, &exclusions, last, observer)?;
+            anyhow::Ok(rustix::fs::syncfs(into.open_directory()?)?)
+        };
         for directory in self.all() {
             let copy = || {
                 let target = RootedPath::anywhere(&self.target(directory))?;
@@ -199,26 +209,15 @@ impl LocalCopy {
                     let own = RootedPath::open_root(&directory.join(inner))?;
                     let copy = target.join(inner);
                     holdfast_system::directories::create_like(&copy, &own.path())?;
-                    let exclusions = Exclusions {
-                        too_deep,
-                        ..Exclusions::default()
-                    };
-                    import::copy_out(&own, &copy.to_root()?, &exclusions, last, observer)?;
+                    copy_out(&own, &copy, HashSet::new())?;
                 }
-                let exclusions = Exclusions {
-                    paths: separate
-                        .map(|other| self.source(other))
-                        .chain(kept().map(Path::to_owned))
-                        .collect(),
-                    too_deep,
-                    ..Exclusions::default()
-                };
-                import::copy_out(
+                let excluded = separate
+                    .map(|other| self.source(other))
+                    .chain(kept().map(Path::to_owned));
+                copy_out(
                     &mount.join(self.source(directory)).to_root()?,
-                    &target.to_root()?,
-                    &exclusions,
-                    last,
-                    observer,
+                    &target,
+                    excluded.collect(),
                 )
             };
             copy().with_context(|| format!("copying {}", escape::path(directory)))?;
