@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use crate::server::preflight::network::connect;
-use crate::server::{equipment, firewall, survey};
+use crate::server::{firewall, prerequisites, survey};
 use anyhow::{Result, anyhow, ensure};
 use holdfast_cluster::server::{files, run};
 use holdfast_config::preflight::files::find_program;
@@ -97,30 +97,31 @@ pub fn offer_ports(config: &Config, confirm: impl FnOnce(&str) -> Result<bool>, 
     })
 }
 
-const EQUIP_ATTEMPTS: usize = 10;
-const EQUIP_PAUSE: std::time::Duration = std::time::Duration::from_secs(3);
+const PROVISION_ATTEMPTS: usize = 10;
+const PROVISION_PAUSE: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// Fetches the units' files and firewall services from the active node, and returns a sentence about each change. A
 /// failure becomes a warning among those sentences.
 ///
 /// If this server `is_new`, its own files are replaced. It then also retries for longer, until the active node's
 /// firewall admits its address.
-pub fn equip(config: &Config, is_new: bool) -> Vec<String> {
+pub fn provision(config: &Config, is_new: bool) -> Vec<String> {
     let nodes = Nodes(config);
     let mut outcome = Ok(Vec::new());
     // The two peers are asked in turn which node is active. Without any unit there is nothing to fetch.
     let peers = (0..3).filter(|node| *node != config.this && !config.own_units().is_empty());
-    for (attempt, asked) in peers.cycle().take(if is_new { EQUIP_ATTEMPTS } else { 2 }).enumerate() {
+    let attempts = if is_new { PROVISION_ATTEMPTS } else { 2 };
+    for (attempt, asked) in peers.cycle().take(attempts).enumerate() {
         if attempt >= 2 {
-            let _ = crossbeam_channel::after(EQUIP_PAUSE).recv();
+            let _ = crossbeam_channel::after(PROVISION_PAUSE).recv();
         }
         outcome = block_on(async {
             let active = nodes.status(asked).await?.active;
             nodes
-                .equipment((0..3).find(|node| nodes.name(*node) == active).unwrap_or(asked))
+                .prerequisites((0..3).find(|node| nodes.name(*node) == active).unwrap_or(asked))
                 .await
         })
-        .and_then(|found| equipment::install(config, &found, is_new));
+        .and_then(|found| prerequisites::install(config, &found, is_new));
         if outcome.is_ok() {
             break;
         }

@@ -218,7 +218,7 @@ impl SiteFiles {
 
         // Copy the units' files from the active node.
         let nodes = Nodes(&config);
-        for tree in block_on(async { nodes.equipment(nodes.active().await?).await })?.trees {
+        for tree in block_on(async { nodes.prerequisites(nodes.active().await?).await })?.trees {
             for entry in tree
                 .entries
                 .iter()

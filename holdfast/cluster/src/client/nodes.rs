@@ -26,8 +26,8 @@ use crate::client::{ANSWER_WITHIN, Daemon, identify, route};
 
 /// The time limit for a request that changes a node, which may wait for systemd to stop a service.
 pub(crate) const CHANGE_WITHIN: Duration = Duration::from_secs(300);
-/// The time limit for `equip`. It is long because the PBX's container images have several gigabytes.
-const EQUIP_WITHIN: Duration = Duration::from_secs(7200);
+/// The time limit for `provision`. It is long because the PBX's container images have several gigabytes.
+const PROVISION_WITHIN: Duration = Duration::from_secs(7200);
 /// How often a request's connection is pinged.
 const PING_EVERY: Duration = Duration::from_secs(1);
 /// A node that leaves a ping unanswered for this long counts as dead.
@@ -73,9 +73,9 @@ impl Nodes<'_> {
     }
 
     /// Gives the node what a future configuration needs, without touching a running PBX. Returns the node's notes.
-    pub async fn equip(&self, node: usize, request: MigrateRequest) -> Result<Vec<String>> {
+    pub async fn provision(&self, node: usize, request: MigrateRequest) -> Result<Vec<String>> {
         let answer = self
-            .call(node, EQUIP_WITHIN, async |to| {
+            .call(node, PROVISION_WITHIN, async |to| {
                 MachineClient::new(to).equip(request).await
             })
             .await?;
@@ -90,7 +90,7 @@ impl Nodes<'_> {
             only_update_profile: true,
             ..MigrateRequest::default()
         };
-        self.equip(node, request).await
+        self.provision(node, request).await
     }
 
     /// Fails if the node has one of these files in a version that is not among them.
@@ -101,7 +101,7 @@ impl Nodes<'_> {
             only_update_profile: true,
             ..MigrateRequest::default()
         };
-        self.equip(node, request).await.map(drop)
+        self.provision(node, request).await.map(drop)
     }
 
     /// Stops and disables the node's services that become units in this future configuration.
@@ -111,10 +111,10 @@ impl Nodes<'_> {
             only_update_profile: true,
             ..MigrateRequest::default()
         };
-        self.equip(node, request).await.map(drop)
+        self.provision(node, request).await.map(drop)
     }
 
-    pub async fn equipment(&self, node: usize) -> Result<Equipment> {
+    pub async fn prerequisites(&self, node: usize) -> Result<Equipment> {
         let request = async |to| MachineClient::new(to).get_equipment(Done {}).await;
         Ok(self.call(node, CHANGE_WITHIN, request).await?.into_inner())
     }

@@ -21,7 +21,7 @@ use holdfast_cluster::node::peers::{Peers, admit};
 use holdfast_cluster::node::sync::{answer, blocking, refusal};
 
 use holdfast_backup::install;
-use holdfast_setup::server::{equipment, leaving, migration};
+use holdfast_setup::server::{leaving, migration, prerequisites};
 pub(crate) use restart::state as restart_state;
 pub(crate) use watch::{Surveyed, watch};
 
@@ -69,8 +69,8 @@ impl Machine for HostService {
     async fn equip(&self, request: Request<MigrateRequest>) -> Result<Response<Equipped>, Status> {
         admit(&self.local.live, &request)?;
         let running = self.local.running();
-        let equipped = blocking(move || migration::equip(&running, request.get_ref())).await?;
-        let (mut notes, images, source) = equipped.map_err(|error| refusal(&error))?;
+        let provisioned = blocking(move || migration::provision(&running, request.get_ref())).await?;
+        let (mut notes, images, source) = provisioned.map_err(|error| refusal(&error))?;
         for image in images {
             let (name, socket) = (image.name.clone(), image.docker_socket.clone());
             let loaded = load_image(&self.peers, &source, image, &name, &socket).await;
@@ -84,7 +84,7 @@ impl Machine for HostService {
     async fn get_equipment(&self, request: Request<Done>) -> Result<Response<Equipment>, Status> {
         admit(&self.local.live, &request)?;
         let current = self.local.live.current();
-        answer(move || equipment::read(current.edited.as_ref().unwrap_or(&current.config))).await
+        answer(move || prerequisites::read(current.edited.as_ref().unwrap_or(&current.config))).await
     }
 
     async fn set_up_backups(&self, request: Request<BackupSettings>) -> Result<Response<BackupsSetUp>, Status> {

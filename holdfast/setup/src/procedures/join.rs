@@ -44,7 +44,7 @@ pub fn procedure() -> Procedure {
             commits: Some(Check::Installed),
             ..Step::new("Writing this node's configuration", [Action::WriteFiles])
         },
-        Step::new("Fetching the PBX's files", [Action::Equip(0)]),
+        Step::new("Fetching the PBX's files", [Action::Provision(0)]),
         Step::new("Starting the services", [Action::StartServices, Action::RemoveJoinKey]),
     ];
     Procedure::new(NAME, &[], steps)
@@ -68,8 +68,10 @@ impl job::Job for Job {
             })
             .map(drop),
             Action::RemoveFiles => setup::remove_files(cx, &self.created),
-            Action::Equip(_) => {
-                install::equip(&cx.config()?, true).iter().for_each(|note| cx.say(note));
+            Action::Provision(_) => {
+                install::provision(&cx.config()?, true)
+                    .iter()
+                    .for_each(|note| cx.say(note));
                 Ok(())
             }
             Action::StartServices => {

@@ -15,9 +15,9 @@ use holdfast_system::safe_path::RootedPath;
 use holdfast_system::{escape, systemctl};
 use rustix::fs::RenameFlags;
 
-use crate::server::equipment::PASSWORD_FILES;
 use crate::server::firewall;
 use crate::server::preflight::network::{find_vip_interface, interfaces};
+use crate::server::prerequisites::PASSWORD_FILES;
 use holdfast_cluster::server::left::Left;
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::old_data::{aside, is_occupied};

@@ -4,8 +4,7 @@
 //! the node that runs the PBX, so `future.this == running.this` holds only on that node.
 //!
 //! A *bind* is a local directory over which the active node mounts the replicated one. To *set aside* a directory is to
-//! move it to `DIRECTORY.before-holdfast`. The *equipment* is the files and firewall services that the units need; see
-//! `equipment`.
+//! move it to `DIRECTORY.before-holdfast`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -52,17 +51,17 @@ fn update_profile(running: &Config, request: &MigrateRequest) -> Result<Vec<Stri
 
 /// Gives this server the files and settings that the future configuration needs. Returns a sentence about each change,
 /// the container images that still have to be copied, and the name of the node to copy them from.
-pub fn equip(running: &Config, request: &MigrateRequest) -> Result<(Vec<String>, Vec<ImageRequest>, String)> {
+pub fn provision(running: &Config, request: &MigrateRequest) -> Result<(Vec<String>, Vec<ImageRequest>, String)> {
     if request.only_update_profile {
         return Ok((update_profile(running, request)?, Vec::new(), String::new()));
     }
     let future = holdfast_config::parse_without_keys(&running.file, &request.text)?;
     let source = future.cluster.nodes[future.this].name.clone();
     let mut notes = crate::server::survey::or_warning(crate::server::survey::prepare_fail2ban(&future, &[]));
-    if let Some(equipment) = request.equipment.as_ref().filter(|_| future.this != running.this) {
-        let (early, _) = crate::server::equipment::split(equipment);
+    if let Some(prerequisites) = request.equipment.as_ref().filter(|_| future.this != running.this) {
+        let (early, _) = crate::server::prerequisites::split(prerequisites);
         let may_replace = true;
-        notes.extend(crate::server::equipment::install(running, &early, may_replace)?);
+        notes.extend(crate::server::prerequisites::install(running, &early, may_replace)?);
     }
     let mut images = Vec::new();
     for unit in own_units(running, &future) {
@@ -153,10 +152,10 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     }
     // All checks have passed. The changes begin here.
     services::take_over(own_units(running, &future))?;
-    if let Some(equipment) = &request.equipment {
-        let (_, password_files) = crate::server::equipment::split(equipment);
+    if let Some(prerequisites) = &request.equipment {
+        let (_, password_files) = crate::server::prerequisites::split(prerequisites);
         let may_replace = true;
-        crate::server::equipment::install(running, &password_files, may_replace)?;
+        crate::server::prerequisites::install(running, &password_files, may_replace)?;
     }
     // On the node with the PBX's data, the migration can no longer be undone once the first old directory has been set
     // aside, here or in the loop below.
@@ -219,7 +218,7 @@ fn foreign_vip(running: &Config, future: &Config) -> Result<Option<(String, Stri
 }
 
 /// Describes the problems with this node's directories, VIP and units that would make the cut-over fail.
-fn obstacles(running: &Config, future: &Config, awaits_equipment: bool) -> Result<Vec<String>> {
+fn obstacles(running: &Config, future: &Config, awaits_prerequisites: bool) -> Result<Vec<String>> {
     let (directory, runs_pbx) = (&future.mount.path, future.this == running.this);
     let (name, kept) = (escape::path(directory), escape::path(aside(directory)));
     let mut found = Vec::new();
@@ -271,7 +270,7 @@ fn obstacles(running: &Config, future: &Config, awaits_equipment: bool) -> Resul
             binds: Vec::new(),
             ..unit.clone()
         };
-        if let (UnitControl::Compose(compose), true) = (&mut unit.control, awaits_equipment && !runs_pbx) {
+        if let (UnitControl::Compose(compose), true) = (&mut unit.control, awaits_prerequisites && !runs_pbx) {
             // The compose file has not been copied yet, so any regular file stands in for it during the check.
             compose.file.clone_from(&running.file);
         }

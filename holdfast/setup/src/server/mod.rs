@@ -2,7 +2,6 @@
 
 pub mod comparison;
 pub mod databases;
-pub mod equipment;
 pub mod exposure;
 pub mod fail2ban;
 pub mod firewall;
@@ -12,4 +11,5 @@ pub mod leaving;
 pub mod migration;
 pub mod network_files;
 pub mod preflight;
+pub mod prerequisites;
 pub mod survey;

@@ -314,7 +314,7 @@ impl Model {
                 ensure!(!self.nodes[*node].is_down, "the node is down");
                 self.nodes[*node].backs_up = true;
             }
-            Action::Equip(node) | Action::InstallJobs(node) | Action::InstallBackups(node) => {
+            Action::Provision(node) | Action::InstallJobs(node) | Action::InstallBackups(node) => {
                 ensure!(!self.nodes[*node].is_down, "the node is down");
             }
             Action::Unlink(node) => {

@@ -35,7 +35,8 @@ pub enum Action {
     /// Adds the classes that the PBX's directories need to the cluster's configuration.
     ApplyClasses,
     /// Copies the files and images that the PBX will need to a node's server.
-    Equip(usize),
+    #[serde(rename = "Equip")]
+    Provision(usize),
     /// Copies the PBX's data into the mount while the PBX still runs.
     Import,
     /// Examines again what the old PBX consists of and which parts run. The old PBX is the one before the migration.
@@ -118,7 +119,7 @@ impl Action {
         use Action::*;
         matches!(
             self,
-            Confirm | SwitchTo(_) | SwitchFrom(_) | AwaitIdle | Equip(_) | Drill | StartServices | Enrol
+            Confirm | SwitchTo(_) | SwitchFrom(_) | AwaitIdle | Provision(_) | Drill | StartServices | Enrol
         )
     }
 }

@@ -49,7 +49,7 @@ impl Prepare {
             |prompt| Ok(self.open_ports || question::confirm(prompt)?),
             &say,
         )?;
-        lines.extend(install::equip(&config, false));
+        lines.extend(install::provision(&config, false));
         lines.extend(
             survey::of_server(&config)
                 .iter()

@@ -82,10 +82,10 @@ pub struct Job {
     /// This node's present configuration with the classes that it lacks, if it lacks any.
     #[serde(skip)]
     pub(super) with_classes: Option<String>,
-    /// For each node, whether `Action::Equip` has yet to bring it the PBX's files and images. Its checks then do not
-    /// require those.
+    /// For each node, whether `Action::Provision` has yet to bring it the PBX's files and images. Its checks then do
+    /// not require those.
     #[serde(skip)]
-    pub(super) awaits_equipment: [bool; 3],
+    pub(super) awaits_prerequisites: [bool; 3],
     /// How long the last pass of the import took.
     #[serde(skip)]
     pass_time: Duration,
@@ -132,15 +132,15 @@ impl job::Job for Job {
                 self.with_classes.as_deref().unwrap_or_default(),
                 false,
             )),
-            Action::Equip(node) => {
+            Action::Provision(node) => {
                 let nodes = Nodes(&cx.config()?);
                 let request = MigrateRequest {
                     images: self.old.images.clone(),
-                    equipment: Some(self.equipment(cx)?),
+                    equipment: Some(self.prerequisites(cx)?),
                     ..self.request()
                 };
-                self.awaits_equipment[*node] = false;
-                for note in block_on(nodes.equip(*node, request))? {
+                self.awaits_prerequisites[*node] = false;
+                for note in block_on(nodes.provision(*node, request))? {
                     cx.say(&escape::printable(&format!("  {}: {note}", nodes.name(*node))));
                 }
                 Ok(())
@@ -183,11 +183,11 @@ impl job::Job for Job {
                 // while a later run undoes it.
                 config if config.this == *node => migration::prepare(&config, &self.request()),
                 config => {
-                    let equipment = Some(self.equipment(cx)?);
+                    let prerequisites = Some(self.prerequisites(cx)?);
                     block_on(Nodes(&config).migrate(
                         *node,
                         MigrateRequest {
-                            equipment,
+                            equipment: prerequisites,
                             ..self.request()
                         },
                     ))
@@ -209,7 +209,7 @@ impl job::Job for Job {
                     check_only: true,
                     unconfirmed: !self.is_confirmed,
                     dry_run: cx.is_dry_run,
-                    awaits_equipment: self.awaits_equipment[*node],
+                    awaits_equipment: self.awaits_prerequisites[*node],
                     accounts: self.accounts.clone(),
                     images: self.old.images.clone(),
                     ..self.request()
@@ -289,19 +289,19 @@ impl Job {
             files: request.files,
             accounts: Vec::new(),
             with_classes: None,
-            awaits_equipment: [false; 3],
+            awaits_prerequisites: [false; 3],
             pass_time: Duration::ZERO,
         }
     }
 
     /// Returns the PBX's files that the other servers get, without `unconfirmed_files`.
-    fn equipment(&self, cx: &Context<'_>) -> Result<Equipment> {
-        let mut equipment = crate::server::equipment::read(&self.future_config(cx)?)?;
+    fn prerequisites(&self, cx: &Context<'_>) -> Result<Equipment> {
+        let mut prerequisites = crate::server::prerequisites::read(&self.future_config(cx)?)?;
         let is_unconfirmed = |path: &str| self.unconfirmed_files.iter().any(|file| file == Path::new(path));
         // The jobs follow in a step of their own, once the migration can no longer be undone.
-        equipment.jobs.clear();
-        equipment.trees.retain(|tree| !is_unconfirmed(&tree.path));
-        Ok(equipment)
+        prerequisites.jobs.clear();
+        prerequisites.trees.retain(|tree| !is_unconfirmed(&tree.path));
+        Ok(prerequisites)
     }
 
     /// Returns the directories to import. A discovered directory that does not exist is left out; the final pass

@@ -99,7 +99,7 @@ impl Migration<'_> {
         job.accept = self.accept;
         job.with_classes = self.with_classes.clone();
         job.unconfirmed_files = (self.unconfirmed_files)();
-        job.awaits_equipment = [!is_begun; 3];
+        job.awaits_prerequisites = [!is_begun; 3];
         job.discovered = data
             .directories()
             .iter()

@@ -112,7 +112,7 @@ impl Job {
             ..MigrateRequest::default()
         };
         let nodes = Nodes(&config);
-        for note in block_on(nodes.equip(node, request))? {
+        for note in block_on(nodes.provision(node, request))? {
             cx.say(&escape::printable(&format!("  {}: {note}", nodes.name(node))));
         }
         Ok(())

@@ -133,7 +133,7 @@ impl Plan<'_> {
         }
         steps.push(Step::new(
             "Bringing the PBX's files and images to the other servers",
-            [0, 1, 2].map(Action::Equip),
+            [0, 1, 2].map(Action::Provision),
         ));
         let title = format!("Making {own} the active node");
         steps.push(Step::until(

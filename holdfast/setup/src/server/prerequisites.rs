@@ -1,7 +1,5 @@
-//! Reads and installs the files and firewall services that a server needs for the units. `migrate` and `join` copy them
-//! from another node.
-//!
-//! Those files and services are the *equipment*. A `Tree` is one path with everything below it; see `compared`.
+//! Reads and installs the *prerequisites* of the units: the files, firewall services and jobs that a server needs in
+//! order to run them. `migrate` and `join` copy them from another node, in the gRPC message `Equipment`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -61,7 +59,7 @@ fn paths(unit: &Unit) -> Vec<PathBuf> {
     all
 }
 
-/// Collects the equipment from this server.
+/// Collects the prerequisites from this server.
 pub fn read(config: &Config) -> Result<Equipment> {
     let all = BTreeSet::from_iter(config.own_units().iter().flat_map(paths));
     let mut trees = tree::read_all(config, all.iter().map(|path| (String::new(), path.clone())));
@@ -85,8 +83,8 @@ fn enabled_services(zone: &str) -> Result<Vec<String>> {
         .collect())
 }
 
-/// Splits the equipment into two parts. A migration installs the first while it can still be undone. It installs the
-/// second, the password files that would replace existing ones, afterward.
+/// Splits the prerequisites into two parts. A migration installs the first while it can still be undone. It installs
+/// the second, the password files that would replace existing ones, afterward.
 pub fn split(all: &Equipment) -> (Equipment, Equipment) {
     let is_late = |tree: &Tree| PASSWORD_FILES.contains(&tree.path.as_str()) && Path::new(&tree.path).exists();
     let (mut early, mut late) = (all.clone(), Equipment::default());
@@ -96,7 +94,7 @@ pub fn split(all: &Equipment) -> (Equipment, Equipment) {
 
 /// Installs the files, firewall services and jobs, and returns a sentence about each change. `config` is this node's
 /// configuration, and may still lack the units.
-pub fn install(config: &Config, equipment: &Equipment, may_replace: bool) -> Result<Vec<String>> {
+pub fn install(config: &Config, prerequisites: &Equipment, may_replace: bool) -> Result<Vec<String>> {
     let mut notes = Vec::new();
     if config.never_serves() {
         return Ok(notes);
@@ -105,7 +103,7 @@ pub fn install(config: &Config, equipment: &Equipment, may_replace: bool) -> Res
         !path.exists() || (may_replace && !path.starts_with(ZONES) && !tree::is_present(tree))
     };
     let trees = Vec::from_iter(
-        equipment
+        prerequisites
             .trees
             .iter()
             .map(|tree| (PathBuf::from(&tree.path), tree))
@@ -138,7 +136,7 @@ pub fn install(config: &Config, equipment: &Equipment, may_replace: bool) -> Res
                 .map(|error| format!("WARNING: {error:#}.")),
         );
     }
-    for name in &equipment.firewall_services {
+    for name in &prerequisites.firewall_services {
         if Firewall::find() != Some(Firewall::Firewalld) {
             notes.push(format!("WARNING: firewalld does not run here, so its service {name} is not enabled. Start it, and run `holdfast node prepare`."));
         } else if let zone = firewall::zone(config, None)?
@@ -148,6 +146,6 @@ pub fn install(config: &Config, equipment: &Equipment, may_replace: bool) -> Res
             notes.push(format!("Enabled the firewall service {name}."));
         }
     }
-    notes.extend(crate::server::jobs::install(config, &equipment.jobs, may_replace)?);
+    notes.extend(crate::server::jobs::install(config, &prerequisites.jobs, may_replace)?);
     Ok(notes)
 }
