@@ -38,9 +38,9 @@ impl Duty {
     pub(crate) fn step(&mut self, now_ms: u64, status: Option<&ClusterStatus>, is_able: impl Fn(&str) -> bool) -> bool {
         let leader = status.and_then(leader);
         let is_chosen = status.is_some_and(|status| {
-            let mut candidates = leader
-                .into_iter()
-                .chain(reachable(status).map(|node| node.name.as_str()));
+            // A node that is being resynced neither records events nor sends alerts.
+            let running = reachable(status).filter(|node| node.copy.is_none());
+            let mut candidates = leader.into_iter().chain(running.map(|node| node.name.as_str()));
             candidates.find(|name| is_able(name)) == Some(&status.asked)
         });
         self.chosen_since_ms = is_chosen.then(|| self.chosen_since_ms.unwrap_or(now_ms));
@@ -52,7 +52,7 @@ impl Duty {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_proto::control::PeerView;
+    use holdfast_proto::control::{CopyProgress, PeerView};
 
     use super::*;
 
@@ -92,6 +92,27 @@ mod tests {
         );
         assert_eq!(on_duty(&[("n2", 4, ""), ("n3", 4, "")], ""), ["n2"]);
         assert_eq!(on_duty(&[("n3", 4, "")], ""), ["n3"]);
+    }
+
+    #[test]
+    fn a_node_that_is_being_resynced_leaves_the_duty_to_the_next() {
+        let view = |name: &str, copy| PeerView {
+            reachable: true,
+            status: Some(NodeStatus {
+                name: name.into(),
+                copy,
+                ..NodeStatus::default()
+            }),
+            ..PeerView::default()
+        };
+        let status = ClusterStatus {
+            asked: "n2".into(),
+            nodes: vec![view("n1", Some(CopyProgress::default())), view("n2", None)],
+            ..ClusterStatus::default()
+        };
+        let mut duty = Duty::default();
+        duty.step(0, Some(&status), |_| true);
+        assert!(duty.step(LEADERLESS_SETTLES_MS, Some(&status), |_| true));
     }
 
     #[test]
