@@ -8,10 +8,5 @@ cd "$(dirname "$0")/.."
 needs_root_and_fuse upgrade-test
 old=$(scripts/build-commit.sh "${1:-}")
 
-tests=(versions::upgrade::)
-# These tests set a site up with the commands and profiles of 0.4.0.
-if [[ $(git rev-parse "$1^{commit}") == 8ca0bc72* ]]; then
-    tests+=(site_of_an_earlier_release)
-fi
-
+tests=(versions::upgrade:: site_of_an_earlier_release)
 HOLDFAST_UPGRADE_FROM=$old cargo test --profile "$profile" --locked --workspace --test clusters -- --nocapture "${tests[@]}"

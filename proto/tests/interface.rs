@@ -6,7 +6,7 @@ use std::fs;
 use prost::Message as _;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto, FileDescriptorSet};
 
-/// One line for each call, field and enum value. A line that a release has is never changed or removed.
+/// One line for each call, field and enum value. A line that the latest release uses is never changed or removed.
 const RECORD: &str = "tests/fixtures/interface.txt";
 
 fn files() -> Vec<FileDescriptorProto> {

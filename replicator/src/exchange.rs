@@ -4,10 +4,9 @@
 //! Fields that are only shown to the operator belong in the daemon.
 
 use crate::NodeId;
-use crate::integrity::{Distrust, Finding, Trust};
+use crate::integrity::{Finding, Trust};
 use crate::membership::{Peer, Snapshot};
 use crate::node::Shared;
-use crate::node::relation::Report;
 use crate::node::view::View;
 use holdfast_proto::control::{CopyProgress, Members, NodeStatus, Role, TrustIndexes};
 use holdfast_storage::disk::Disk;
@@ -91,16 +90,10 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
     /// (`node::history::relation`). Returns true if this node may adopt anything from the peer.
     pub(crate) fn may_adopt(&self, from: NodeId, status: &NodeStatus) -> bool {
         let lineage = &self.shared.lineage;
-        let leader = self.id_of(&status.leader).map_or(0, |id| id.0);
         match &status.summary {
             Some(summary) => lineage.may_adopt(from.0, summary),
             // A node that is being resynced reports nothing about its store.
-            None if status.copy.is_some() => !lineage.relation(from.0).is_conflict(),
-            // An older release sends no summary, so the relation is derived from the other fields.
-            None => {
-                let relation = lineage.hear_report(&Report::of_status(from.0, status, leader));
-                !relation.is_conflict()
-            }
+            None => status.copy.is_some() && !lineage.relation(from.0).is_conflict(),
         }
     }
 
@@ -130,19 +123,16 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
             as_of: LogIndex(as_of),
         };
         let history = self.shared.lineage.history();
-        let is_followed = self.view.leader == Some(from.0) && status.role() == Role::Active;
-        match status.trust {
-            // Log indexes can be compared only within one history.
-            Some(indexes) if history != 0 && status.history == history => trust.merge(&Trust {
+        // Log indexes can be compared only within one history.
+        if let Some(indexes) = status.trust
+            && history != 0
+            && status.history == history
+        {
+            trust.merge(&Trust {
                 divergent: finding(divergent, indexes.divergent),
                 resynced: finding(resynced, indexes.resynced),
                 agreed: LogIndex(indexes.agreed),
-            }),
-            // An older release sends no indexes, so only its active node is believed.
-            None if is_followed => {
-                trust.follow_older_release(Distrust { divergent, resynced }, LogIndex(status.committed));
-            }
-            _ => {}
+            });
         }
     }
 

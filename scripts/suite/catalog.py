@@ -13,19 +13,10 @@ MINUTE = 60
 CLUSTER_PROGRAM = "tests: test clusters"
 SIMULATION_PROGRAM = "simulation: test runs"
 
-#: The released commits, oldest first. `make test-all` upgrades from each.
-RELEASES = ("d0b5a97", "af2807b", "5a04c3b", "d0b53d7", "8ca0bc72", "d983fd46")
-UPGRADE_TESTS = "versions::upgrade::"
-#: The oldest release that has the commands that a test uses. The other tests run with every release.
-OLDEST_RELEASE = {
-    "a_store_that_was_left_serving_alone_opens_whole_and_takes_its_peers_back": "5a04c3b",
-    "a_stop_of_the_pbx_holds_through_a_failover_to_the_other_release": "d0b53d7",
-    "site::the_archive_its_legal_holds_and_the_kept_versions_survive_a_rolling_upgrade": "d983fd46",
-    "site::a_site_gets_new_defaults_without_a_problem_and_its_call_records_leave_the_logs": "d983fd46",
-}
-#: The tests with this text in their names set a site up with the commands and profiles of one release.
-SITE_TESTS = "site_of_an_earlier_release"
-SITE_RELEASE = "8ca0bc72"
+#: The commit of the latest release, from which `make test-all` upgrades.
+RELEASE = "d983fd46"
+#: The tests with one of these texts in their names start with the programs of that release.
+UPGRADE_TESTS = ("versions::upgrade::", "site_of_an_earlier_release")
 
 CHECK_MACHINE = Job("check this machine", ("scripts/preflight.sh",), 2 * MINUTE)
 CHECK_SPACE = Job("check the free space", ("scripts/preflight.sh", "space"), 2 * MINUTE)
@@ -65,14 +56,8 @@ SAMPLES = {
 }
 
 
-def releases_for(test: str) -> tuple[str, ...]:
-    """Returns the releases from which a cluster test upgrades. Most tests have none."""
-    if SITE_TESTS in test:
-        return (SITE_RELEASE,)
-    if test.startswith(UPGRADE_TESTS):
-        oldest = OLDEST_RELEASE.get(test.removeprefix(UPGRADE_TESTS), RELEASES[0])
-        return RELEASES[RELEASES.index(oldest) :]
-    return ()
+def is_upgrade(test: str) -> bool:
+    return any(text in test for text in UPGRADE_TESTS)
 
 
 def build_tests(list_file: Path, pattern: str = "") -> Job:
@@ -133,7 +118,7 @@ class Catalog:
 
     def everything(self, profile: str) -> list[Job]:
         """`profile` is that of the programs which the cluster tests, the upgrades and the comparison drive."""
-        plain = [test for test in self.cluster_tests if not releases_for(test)]
+        plain = [test for test in self.cluster_tests if not is_upgrade(test)]
         with_package = [*self.clusters(plain), *self.debian_13(), *self.upgrades(), self.comparison()]
         return [
             *self.lints_and_unit_tests(),
@@ -228,24 +213,21 @@ class Catalog:
         ]
 
     def upgrades(self) -> list[Job]:
+        command = ["git", "rev-parse", "--quiet", "--verify", f"{RELEASE}^{{commit}}"]
+        commit = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False).stdout.strip()
+        build = Job(f"build release {RELEASE}", ("scripts/build-commit.sh", RELEASE), 60 * MINUTE)
         jobs = []
-        for release in reversed(RELEASES):
-            command = ["git", "rev-parse", "--quiet", "--verify", f"{release}^{{commit}}"]
-            commit = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False).stdout.strip()
-            build = Job(f"build release {release}", ("scripts/build-commit.sh", release), 60 * MINUTE)
-            for test in self.cluster_tests:
-                if release not in releases_for(test):
-                    continue
-                job = self.cluster(test)
-                job = replace(
-                    job,
-                    name=f"from {release}: {test}",
-                    environment={"HOLDFAST_UPGRADE_FROM": f"{self.target}/commits/{commit}/debug"},
-                    needs=(build, *job.needs),
-                    shard_group=release,
-                    skip_reason=None if commit else f"this clone lacks commit {release}; run `git fetch --unshallow`",
-                )
-                jobs.append(job)
+        for test in filter(is_upgrade, self.cluster_tests):
+            job = self.cluster(test)
+            job = replace(
+                job,
+                name=f"from {RELEASE}: {test}",
+                environment={"HOLDFAST_UPGRADE_FROM": f"{self.target}/commits/{commit}/debug"},
+                needs=(build, *job.needs),
+                shard_group=RELEASE,
+                skip_reason=None if commit else f"this clone lacks commit {RELEASE}; run `git fetch --unshallow`",
+            )
+            jobs.append(job)
         return jobs
 
     def comparison(self) -> Job:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from catalog import RELEASES
+from catalog import RELEASE
 from job import Job
 from programs import UsageError
 
@@ -56,7 +56,7 @@ def soak_jobs(variables: Mapping[str, str]) -> list[Job]:
         ),
         "backup-bench": ("scripts/backup-bench.sh", value("BACKUP_FILES", "10000")),
         "many": ("scripts/many.sh", *many),
-        "upgrade": ("scripts/upgrade-test.sh", value("RELEASE", RELEASES[-1])),
+        "upgrade": ("scripts/upgrade-test.sh", value("RELEASE", RELEASE)),
         "sim": ("env", "SEED=", "SEEDS=10000", "scripts/sim.sh"),
         "histories": (
             "env",

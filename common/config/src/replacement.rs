@@ -13,7 +13,6 @@ use crate::text;
 pub struct Replacement {
     file: PathBuf,
     original: Vec<u8>,
-    is_committed: bool,
 }
 
 impl Replacement {
@@ -23,7 +22,6 @@ impl Replacement {
         let replacement = Self {
             file: fs::canonicalize(file)?,
             original,
-            is_committed: false,
         };
         write_like(
             &replacement.file,
@@ -40,33 +38,16 @@ impl Replacement {
         Ok(replacement)
     }
 
-    /// Installs the new contents, unless the file has changed since it was read.
-    pub fn commit(&mut self) -> io::Result<()> {
+    /// Installs the new contents, unless the file has changed since it was read. Keeps the old contents as `FILE.bak`,
+    /// and returns that path.
+    pub fn commit(self) -> io::Result<PathBuf> {
         if text::read_bytes(&self.file)? != self.original {
             return Err(io::Error::other("the file was edited in the meantime"));
         }
         fs::rename(self.sibling(".staged"), &self.file)?;
-        self.is_committed = true;
-        sync_directory(&self.file)
-    }
-
-    /// Restores the old contents if the new ones were installed.
-    pub fn roll_back(self) -> io::Result<()> {
-        if self.is_committed {
-            fs::rename(self.sibling(".bak.staged"), &self.file)?;
-            sync_directory(&self.file)?;
-        }
-        Ok(())
-    }
-
-    /// Keeps the old contents as `FILE.bak` and returns that path. Returns `None` if nothing was committed.
-    pub fn finish(self) -> io::Result<Option<PathBuf>> {
-        if !self.is_committed {
-            return Ok(None);
-        }
         fs::rename(self.sibling(".bak.staged"), self.sibling(".bak"))?;
         sync_directory(&self.file)?;
-        Ok(Some(self.sibling(".bak")))
+        Ok(self.sibling(".bak"))
     }
 
     fn sibling(&self, suffix: &str) -> PathBuf {
@@ -76,10 +57,8 @@ impl Replacement {
 
 impl Drop for Replacement {
     fn drop(&mut self) {
-        if !self.is_committed {
-            // A copy that cannot be removed is harmless, and the next replacement overwrites it.
-            let _ = fs::remove_file(self.sibling(".staged"));
-            let _ = fs::remove_file(self.sibling(".bak.staged"));
-        }
+        // A copy that cannot be removed is harmless, and the next replacement overwrites it.
+        let _ = fs::remove_file(self.sibling(".staged"));
+        let _ = fs::remove_file(self.sibling(".bak.staged"));
     }
 }

@@ -5,7 +5,38 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
+use holdfast_system::escape;
+
 const NUMBER: &str = env!("CARGO_PKG_VERSION");
+/// The major and minor number of the oldest release with which this one works together.
+const OLDEST: (u32, u32) = (0, 5);
+
+/// A daemon of a release with which this one does not work together. Its messages lack fields, and would be misread as
+/// those of a healthy node.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{} runs Holdfast {}, which is too old for this release. Bring all nodes to {}.{}.0 first; see docs/releases.md",
+    escape::printable(node),
+    escape::printable(version),
+    OLDEST.0,
+    OLDEST.1
+)]
+pub struct TooOld {
+    pub node: String,
+    pub version: String,
+}
+
+/// Checks the version that a daemon has reported. The status of a node that has never answered has none, and passes.
+pub fn check(node: &str, version: &str) -> Result<(), TooOld> {
+    let mut numbers = version.split('.').map(|number| number.parse().ok());
+    match numbers.next().flatten().zip(numbers.next().flatten()) {
+        Some(release) if release < OLDEST => Err(TooOld {
+            node: node.to_owned(),
+            version: version.to_owned(),
+        }),
+        _ => Ok(()),
+    }
+}
 
 struct Program {
     commit: &'static str,
@@ -48,6 +79,16 @@ pub fn is_replaced() -> bool {
 #[cfg(test)]
 mod tests {
     use std::{env, fs};
+
+    #[test]
+    fn only_a_release_before_0_5_0_is_too_old() {
+        for version in ["0.1.0", "0.4.0", "0.4.12"] {
+            assert!(super::check("n2", version).is_err(), "{version}");
+        }
+        for version in ["0.5.0", "0.10.0", "1.0.0", super::NUMBER, ""] {
+            assert!(super::check("n2", version).is_ok(), "{version}");
+        }
+    }
 
     #[test]
     fn the_installed_path_outlasts_the_running_file() {

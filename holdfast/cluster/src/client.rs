@@ -14,7 +14,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_config::{Config, Node, defaults};
+use holdfast_config::{Config, Node, defaults, version};
 use holdfast_health::status::procedures::user_agent;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::operator_client::OperatorClient;
@@ -86,10 +86,17 @@ impl Daemon {
         self.channel.clone()
     }
 
-    /// Returns the status of the whole cluster.
+    /// Returns the status of the whole cluster. Fails if a node that answers runs a release that is too old.
     pub async fn cluster(&self) -> Result<ClusterStatus> {
-        self.answer(ANSWER_WITHIN, self.client().get_cluster_status(ClusterStatusRequest {}))
-            .await
+        let mut client = self.client();
+        let cluster = self
+            .answer(ANSWER_WITHIN, client.get_cluster_status(ClusterStatusRequest {}))
+            .await?;
+        let reachable = cluster.nodes.iter().filter(|node| node.reachable);
+        for status in reachable.filter_map(|node| node.status.as_ref()) {
+            version::check(&status.name, &status.version)?;
+        }
+        Ok(cluster)
     }
 
     /// Stores an operator's orders, such as a stop or a drain, on a quorum. It then waits a moment for them to take

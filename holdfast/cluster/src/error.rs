@@ -5,12 +5,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use holdfast_config::ConfigError;
+use holdfast_config::version::TooOld;
 use holdfast_system::escape;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
     Config(#[from] ConfigError),
+    #[error(transparent)]
+    TooOld(#[from] TooOld),
     #[error("no daemon answers at {}: {why}; {advice}", socket.display())]
     NoDaemon {
         socket: PathBuf,

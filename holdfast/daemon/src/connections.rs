@@ -21,8 +21,6 @@ use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::peers::{PeerError, Peers, calling_peer_id};
 
 const RETRY: Duration = Duration::from_millis(500);
-/// The retry interval for a peer of an older release, which lacks the service until it is upgraded.
-const RETRY_OLDER: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub(crate) struct ConnectionsService {
@@ -56,8 +54,9 @@ impl ConnectionsService {
             return;
         }
         loop {
-            let is_older = matches!(self.receive(&peers, &name).await, Err(PeerError::Unsupported));
-            tokio::time::sleep(if is_older { RETRY_OLDER } else { RETRY }).await;
+            // The status already reports a peer that does not answer.
+            let _ = self.receive(&peers, &name).await;
+            tokio::time::sleep(RETRY).await;
         }
     }
 

@@ -4,7 +4,6 @@ use crate::repair::Repairer;
 use crate::status::Sources;
 use crate::{check, classes, status};
 use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::orders::Register;
 use holdfast_cluster::node::peers::{Peers, admit, calling_peer_id, forward};
 use holdfast_cluster::node::sync::blocking;
 use holdfast_proto::control::control_client::ControlClient;
@@ -23,7 +22,6 @@ pub(crate) struct ControlService {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) repairer: Arc<Repairer>,
-    pub(crate) register: Arc<Register>,
     pub(crate) status: Arc<Sources>,
 }
 
@@ -140,13 +138,7 @@ impl Control for ControlService {
         match self.client_for_active_peer()? {
             None => {
                 let (local, peers) = (self.local.clone(), self.peers.clone());
-                tokio::spawn(crate::switchover::run(
-                    local,
-                    peers,
-                    self.register.clone(),
-                    request.into_inner(),
-                    events,
-                ));
+                tokio::spawn(crate::switchover::run(local, peers, request.into_inner(), events));
             }
             Some(mut active) => forward(active.switchover(request.into_inner()).await?.into_inner(), events),
         }

@@ -78,7 +78,7 @@ impl Drill for DrillService {
                 })
                 .await;
             let answer = answer.map_err(|why| match why {
-                PeerError::Unsupported => refusal(format!("{active} runs a release without drills; upgrade it first")),
+                PeerError::Unsupported => refusal(format!("{active} is being resynced")),
                 why => why.forwarded_to(&active),
             });
             forward(answer?, events);
@@ -296,7 +296,7 @@ impl Run {
         match self.peers.client.call(&active, MARKER_WITHIN, request).await {
             Ok(answer) => Ok(answer.intact),
             Err(PeerError::Unsupported) => Err(format!(
-                "{active} runs a release without drills; remove {} there",
+                "{active} is being resynced; remove {} there",
                 escape::path(marker_path(&self.local.config.mount.path, self.marker))
             )),
             Err(why) => Err(format!("{active}: {why}")),

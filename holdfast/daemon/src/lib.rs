@@ -51,7 +51,6 @@ use holdfast_replicator::Replica;
 use holdfast_replicator::error::ReplicaError;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::resync::OldState;
-use holdfast_replicator::runtime::net::PROTOCOL;
 use holdfast_replicator::runtime::resync::Receiver;
 use holdfast_replicator::runtime::{lock_code, lock_stack};
 use holdfast_storage::RealStore;
@@ -79,12 +78,6 @@ const HAND_OVER_WITHIN: std::time::Duration = std::time::Duration::from_secs(60)
 
 /// Runs until SIGTERM or SIGINT.
 pub fn run(config: Config) -> anyhow::Result<()> {
-    run_as(config, PROTOCOL)
-}
-
-/// Runs the daemon like `run`, but announces `protocol` as its version of the replication protocol. Tests use this to
-/// imitate a node of another release.
-pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     let _log = holdfast_system::logging::init(LOG_FILTER).context("starting the log")?;
     tracing::info!(
         cluster = config.cluster.name,
@@ -99,7 +92,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     mounts::check_can_mount(&config.mount.path)?;
     mounts::detach_dead_binds();
     // `pending_resync` is `Some` if a resync must run next.
-    let mut pending_resync = Receiver::is_needed(&options(&config, protocol))?.then_some(Start::COLD);
+    let mut pending_resync = Receiver::is_needed(&options(&config))?.then_some(Start::COLD);
     let live = Arc::new(Live::new(config)?);
     let monitor = holdfast_monitoring::start(&live.current().config)?;
     // `watchdog_feeder` feeds systemd's watchdog between serving and a resync. It is not needed before a resync with
@@ -119,7 +112,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             .enable_all()
             .build()?;
         let config = Arc::new(live.current().config.clone());
-        let options = options(&config, protocol);
+        let options = options(&config);
         if let Some(start) = pending_resync.take() {
             drop(watchdog_feeder.take());
             let stop = stop_listener(&mut stop)?;
@@ -157,7 +150,6 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             config,
             live: live.clone(),
             handle: replica.handle.clone(),
-            protocol,
             mac_address: mac_address(),
             drills: 0.into(),
         });

@@ -39,10 +39,6 @@ impl Operator for OperatorService {
             let recorded = crate::procedures::record_ends(&self.local, register).await;
             recorded.map_err(|error| Status::unavailable(format!("{error:#}")))?;
         }
-        // A procedure gives no order when it only reads the register from a quorum.
-        if !(of_procedure && set.is_empty()) {
-            self.refuse_older_release()?;
-        }
         if set.get(&Key::Stop.to_string()) == Some(&false) {
             holdfast_cluster::node::restore::refuse_during_restore(&self.local)?;
         }
@@ -80,8 +76,8 @@ impl Operator for OperatorService {
     }
 
     async fn merge(&self, request: Request<Orders>) -> Result<Response<Orders>, Status> {
-        let from = self.local.name_of(calling_peer_id(&self.local, &request, None)?);
-        let copy = register::accept_from(&*self.register, &from, request.get_ref()).await;
+        calling_peer_id(&self.local, &request, None)?;
+        let copy = register::accept(&*self.register, request.get_ref()).await;
         copy.map(Response::new).map_err(Status::unavailable)
     }
 }
@@ -179,23 +175,6 @@ impl OperatorService {
             Some(node) => Err(Status::failed_precondition(format!(
                 "`holdfast leave` is giving the PBX to {node} alone. If {node} is lost, try again in two minutes. \
                  Nothing was changed"
-            ))),
-            None => Ok(()),
-        }
-    }
-
-    /// Fails if a peer runs a release without the register, because that peer would ignore the order if it became
-    /// active.
-    fn refuse_older_release(&self) -> Result<(), Status> {
-        match self
-            .peers
-            .client
-            .names()
-            .iter()
-            .find(|name| self.peers.lacks_register(name))
-        {
-            Some(name) => Err(Status::failed_precondition(format!(
-                "{name} runs an older release that does not know this command. Upgrade it first. Nothing was changed"
             ))),
             None => Ok(()),
         }

@@ -12,10 +12,9 @@ pub(crate) fn units_stop(config: &Config) -> std::time::Duration {
     config.units.iter().map(|unit| unit.stop_timeout).sum()
 }
 
-pub(crate) fn options(config: &Config, protocol: u32) -> Options {
+pub(crate) fn options(config: &Config) -> Options {
     let timers = &config.timers;
     Options {
-        protocol,
         store: config.store.path.clone(),
         beside: directory_of(config),
         log_bytes: config.store.log_bytes,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_cluster::node::cadence::next_turn;
-use holdfast_cluster::procedure::files::{Files, OLD_MIGRATION_MARKER, Request};
+use holdfast_cluster::procedure::files::{Files, Request};
 use holdfast_cluster::procedure::restore_marker::RESTORE;
 use holdfast_health::status::procedures::{self, Progress};
 use holdfast_health::status::{End, Key, Pair};
@@ -220,18 +220,6 @@ impl Supervisor {
                 }
                 Err(error) => all.push(unreadable(&files.name, &files.record(), &error)),
             }
-        }
-        if all.is_empty() && self.config_file.with_file_name(OLD_MIGRATION_MARKER).exists() {
-            all.push(Progress {
-                command: "migrate".to_owned(),
-                step: "The cut-over".to_owned(),
-                number: 1,
-                total: 1,
-                is_committed: true,
-                is_down: true,
-                failure: Some("an earlier release began it, so repeat that command".to_owned()),
-                ..Progress::default()
-            });
         }
         all
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use holdfast_health::catalog::{Finding, Findings};
 use holdfast_health::placement::{Facts, Node, Reason, Switchover, place};
-use holdfast_health::status::{Key, software};
+use holdfast_health::status::software;
 use holdfast_proto::control::{NodeStatus, SwitchoverEvent, SwitchoverRequest};
 use holdfast_replicator::node::SwitchoverError;
 use holdfast_system::clock::boottime_ms;
@@ -13,7 +13,6 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::orders::Register;
 use holdfast_cluster::node::peers::Peers;
 
 /// How long a new active node may take until it serves.
@@ -40,20 +39,12 @@ async fn report_step(events: &Events, step: String) {
         .await;
 }
 
-pub(crate) async fn run(
-    local: Arc<LocalNode>,
-    peers: Arc<Peers>,
-    register: Arc<Register>,
-    request: SwitchoverRequest,
-    events: Events,
-) {
+pub(crate) async fn run(local: Arc<LocalNode>, peers: Arc<Peers>, request: SwitchoverRequest, events: Events) {
     if !request.force && !await_turn(&local, &request.to, &events).await {
         return;
     }
     peers.await_findings().await;
-    let _ = events
-        .send(carry_out(&local, &peers, &register, request, &events).await)
-        .await;
+    let _ = events.send(carry_out(&local, &peers, request, &events).await).await;
 }
 
 /// Requests the switchover and waits for its outcome. The replicator decides whether it is allowed, because the
@@ -62,7 +53,6 @@ pub(crate) async fn run(
 async fn carry_out(
     local: &LocalNode,
     peers: &Peers,
-    register: &Register,
     request: SwitchoverRequest,
     events: &Events,
 ) -> Result<SwitchoverEvent, Status> {
@@ -73,7 +63,7 @@ async fn carry_out(
             && let Some(target) = peers.fresh_status(&name).await.or_else(|| peers.last_status(&name))
         {
             return match is_forcible && request.force {
-                true => force(local, peers, register, target, events).await,
+                true => force(local, peers, target, events).await,
                 false => Err(refusal(&target)),
             };
         }
@@ -172,29 +162,12 @@ fn refusal(target: &NodeStatus) -> Status {
 async fn force(
     local: &LocalNode,
     peers: &Peers,
-    register: &Register,
     target: NodeStatus,
     events: &Events,
 ) -> Result<SwitchoverEvent, Status> {
     report_step(events, format!("Warning: {}", drawbacks(&target))).await;
-    if target.findings.is_some() {
-        let is_forced = true;
-        return await_serving(local, peers, switch_over(local, target.name, is_forced, events).await).await;
-    }
-    // A target that reports no `findings` runs an older release. It would pass the active role on to another node, so
-    // tell it beforehand that the switchover is forced.
-    let key = Key::Force(&target.name);
-    register.announce(key, local.view().term.to_string()).await;
-    let timers = &local.config.timers;
-    tokio::time::sleep(timers.tick * timers.heartbeat_ticks * 3).await;
-    let last = await_serving(
-        local,
-        peers,
-        switch_over(local, target.name.clone(), true, events).await,
-    )
-    .await;
-    register.set_value(key, String::new());
-    last
+    let is_forced = true;
+    await_serving(local, peers, switch_over(local, target.name, is_forced, events).await).await
 }
 
 async fn switch_over(local: &LocalNode, to: String, is_forced: bool, events: &Events) -> Outcome {

@@ -154,7 +154,6 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
     let both = Routes::new(ControlServer::new(ControlService {
         local: local.clone(),
         peers: peers.clone(),
-        register: register.clone(),
         repairer: repairer.clone(),
         status: parts.clone(),
     }))

@@ -25,8 +25,6 @@ pub enum IntegrityError {
     Disconnected,
     #[error("it is not a member of the cluster")]
     NotAMember,
-    #[error("it runs an older release than the active node and cannot take part in this comparison")]
-    OlderRelease,
     #[error("it is still replaying its log after a restart or a resync")]
     Redoing,
     #[error("it is too far behind to answer")]

@@ -8,7 +8,6 @@ use super::{Environment, Heard, IntegrityError};
 use crate::NodeId;
 use crate::node::role::Role;
 use bytes::Bytes;
-use holdfast_storage::integrity::check::Found;
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::types::LogIndex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,14 +48,6 @@ fn hashes_differ(answers: &Answers) -> bool {
 
 fn is_digest(part: &CheckPart) -> bool {
     matches!(part, CheckPart::Meta { limit: 0, .. })
-}
-
-/// Returns true if the answer comes from an older release, which sends no digest and no checksum for each block.
-fn is_of_older_release(part: &CheckPart, found: &Found) -> bool {
-    match part {
-        CheckPart::Data { .. } => found.count > 0 && found.sums.is_empty(),
-        CheckPart::Meta { .. } => is_digest(part) && found.hash.len() != 16,
-    }
 }
 
 fn disconnected(env: &impl Environment) -> BTreeSet<NodeId> {
@@ -162,9 +153,7 @@ impl<'a, E: Environment> Poll<'a, E> {
                 Heard::Answer(node, found) => {
                     heard_ms = self.env.now_ms();
                     awaited.remove(&node);
-                    if matches!(&found, Ok(found) if is_of_older_release(&question.part, found)) {
-                        self.missing.insert(node, IntegrityError::OlderRelease);
-                    } else if !self.missing.contains_key(&node) {
+                    if !self.missing.contains_key(&node) {
                         answers.insert(node, found.map_err(IntegrityError::from_answer));
                     }
                 }

@@ -104,15 +104,6 @@ impl Trust {
         self.agreed = self.agreed.max(peer.agreed);
     }
 
-    /// Merges the report of an active node of an older release, which has no indexes. Such a node forgets a resync when
-    /// it restarts, so a report without one clears nothing.
-    pub fn follow_older_release(&mut self, reported: Distrust, committed: LogIndex) {
-        self.divergent.update(reported.divergent, committed);
-        if reported.resynced.is_some() {
-            self.resynced.update(reported.resynced, committed);
-        }
-    }
-
     /// Reads what the store of node `own` has recorded. A record of another `history` is void, because a forced
     /// recovery declares one replica correct.
     pub fn load<D: Disk>(disk: &D, history: u64, own: NodeId) -> Result<Self, StoreError> {
@@ -229,7 +220,6 @@ mod tests {
         let mut trust = after_resync();
         trust.merge(&Trust::default());
         trust.note_agreement(LogIndex(49));
-        trust.follow_older_release(Distrust::default(), LogIndex(55));
         assert_eq!(trust.distrust().resynced, Some(N3));
         trust.note_agreement(LogIndex(60));
         trust.merge(&after_resync());

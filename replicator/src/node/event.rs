@@ -74,16 +74,10 @@ pub struct Handshake {
     pub history: u64,
     /// The histories whose nodes must stand down, according to the peer.
     pub succeeds: Vec<u64>,
-    /// The newest entries whose changes the peer has. An older release does not report them.
+    /// The newest entries whose changes the peer has.
     pub tip: Option<holdfast_proto::history::Span>,
     pub timing: Timing,
-    /// The feature level of the peer's release (see `FEATURES`).
-    pub features: u64,
 }
-
-/// The feature level of this release. Level 2 reads store format 3, whose log has bypass entries. Level 3 reads
-/// frames that arrive in parts.
-pub const FEATURES: u64 = 3;
 
 /// A request from the rest of the daemon. A command that names a role epoch fails if that active role has ended.
 pub enum Command {

@@ -51,7 +51,7 @@ pub use active::switchover;
 pub use active::switchover_driver::SwitchoverError;
 pub use config::{Config, Limits};
 pub use disk::{disk_health, retention};
-pub use event::{Action, Actions, Command, Event, FEATURES, Handshake, Observation, PeerEvent, Phase};
+pub use event::{Action, Actions, Command, Event, Handshake, Observation, PeerEvent, Phase};
 pub use history::founding::FoundingError;
 pub use history::{lineage, store_ids};
 pub(crate) use history::{lineage_files, relation, service, span};
@@ -81,7 +81,7 @@ use holdfast_storage::disk::Disk;
 use holdfast_storage::log::LogReader;
 use holdfast_storage::meta::Meta;
 use role::Role;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use view::{Failover, PeerView, View};
 
@@ -163,8 +163,6 @@ pub struct Node<D: Disk, M: Meta> {
 
     /// What the view shows about each peer, by Raft id.
     peers: BTreeMap<u64, PeerView>,
-    /// The peers whose release reads logs with bypass entries.
-    upgraded: BTreeSet<NodeId>,
     parked: requests::commands::Parked,
     checks: checks::Checks,
 

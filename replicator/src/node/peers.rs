@@ -43,7 +43,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.core.data_elsewhere = true;
             self.shared.lineage.record_peer_with_data(&self.name(peer));
         }
-        self.note_features(peer, handshake.features);
         self.core.greeted(peer.0, handshake.timing, joined);
         // A leader has every committed entry, so a known store whose resync ended beyond its log comes from another
         // history or fork. Its index is forgotten before the check below, so that any resynced store may replace it.
@@ -63,7 +62,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
         view.succeeds = handshake.succeeds.into();
         view.has_greeted = true;
         view.has_data = handshake.history != 0 || handshake.tip.is_some();
-        // An older release names its store only here.
         self.shared.lineage.hear_store(&Report {
             id: peer.0,
             store: store_ids::print(store_id),

@@ -27,7 +27,7 @@ use holdfast_storage::open::{self, Opened};
 use holdfast_storage::store::identity::hex;
 use holdfast_storage::types::LogIndex;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
@@ -109,7 +109,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let mut node = Self {
             sequencer: Sequencer::new(opened.store.clone(), shared.fsync_cache.clone()),
             fanout: Default::default(),
-            upgraded: BTreeSet::new(),
             group_commit: GroupCommit::new(&recovered.hard_state),
             apply_buffer: ApplyBuffer::new(shared.log_bytes),
             // One segment stays free, so that the node can always record a vote.

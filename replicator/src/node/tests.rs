@@ -2,7 +2,7 @@
 //! without its workers.
 
 use super::history::store_ids::StoreIds;
-use super::{Config, FEATURES, Handshake, Limits, Node, PeerEvent};
+use super::{Config, Handshake, Limits, Node, PeerEvent};
 use crate::id::NodeId;
 use crate::raft::core::{Core, CoreConfig, CoreStart, Sizes};
 use crate::raft::lease::Timing;
@@ -109,7 +109,6 @@ fn connect(node: &mut TestNode, peer: u64, store_id: &str, joined: u64) -> bool 
         succeeds: Vec::new(),
         tip: None,
         timing: Timing::default(),
-        features: FEATURES,
     };
     node.on_peer(NodeId(peer), PeerEvent::Handshake(handshake));
     node.store_ids.is_heard(peer)

@@ -81,7 +81,7 @@ impl Fingerprints {
     }
 }
 
-/// Returns the spans that an append carries. Other messages and older releases have none.
+/// Returns the spans that an append carries. Other messages have none.
 pub(crate) fn of_append(message: &Message) -> Vec<Span> {
     match message.msg_type {
         MessageType::MsgAppend => Ancestry::decode(&message.context).unwrap_or_default().0,

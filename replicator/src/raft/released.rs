@@ -1,8 +1,7 @@
-//! Translates between findings and the flags and sentences that earlier releases send and expect.
+//! The flags and sentences that accompany the findings on the wire.
 //!
-//! A *finding* is one fault or drawback of a node (see `holdfast_health::placement`). Earlier releases know no
-//! findings. They describe a node with four flags in its state message, and give the reason for a handover as a
-//! sentence.
+//! A *finding* is one fault or drawback of a node (see `holdfast_health::placement`). A peer of another release may not
+//! know every finding, and then judges a node by four flags in its state message.
 
 use holdfast_health::catalog::{Finding, Findings, Grade, Rule};
 use holdfast_health::placement::Reason;
@@ -16,7 +15,7 @@ pub const DRAINED: &str = "it is drained";
 /// The reason for a failback.
 pub const FAILBACK: &str = "failback to a node with a higher priority";
 /// The reason for a handover from a node that cannot keep the lease or the VIP.
-pub(crate) const LATE: &str = "its lease, or the virtual address, doesn't hold here: the others' answers come too late";
+const LATE: &str = "its lease, or the virtual address, doesn't hold here: the others' answers come too late";
 
 /// Returns the sentence that stands for this reason in a handover message.
 pub(crate) fn sentence(reason: Reason) -> &'static str {
@@ -29,17 +28,7 @@ pub(crate) fn sentence(reason: Reason) -> &'static str {
     }
 }
 
-/// Returns the finding for which an older release may have handed over. The result only serves to limit the next move,
-/// so every other fault counts as a slow disk.
-pub(crate) fn cause(sentence: &str) -> Option<Finding> {
-    match sentence {
-        PLANNED | FAILBACK => None,
-        LATE => Some(Finding::LateAnswers),
-        _ => Some(Finding::SlowDisk),
-    }
-}
-
-/// The flags of `NodeState` that earlier releases read in place of the findings.
+/// The flags of `NodeState` that summarize the findings.
 pub(crate) struct Flags {
     pub(crate) eligible: bool,
     pub(crate) second_best: bool,
@@ -58,7 +47,7 @@ impl Flags {
     }
 }
 
-/// Returns the findings that a peer reports. If it sends none, or some that this release does not know, a finding of a
+/// Returns the findings that a peer reports. If it sends some that this release does not know, a finding of a
 /// similar grade is derived from its flags.
 pub(crate) fn findings(state: &NodeState) -> Findings {
     let known = Findings::from_bits(state.findings.unwrap_or(0));
@@ -70,11 +59,6 @@ pub(crate) fn findings(state: &NodeState) -> Findings {
         NodeState { last_resort: true, .. } => known.with(Finding::FailedBefore),
         _ => known.with(Finding::NotAble),
     }
-}
-
-/// Returns true if the peer's disk and data have no known fault. An older release shows that only as `eligible`.
-pub(crate) fn has_healthy_replica(state: &NodeState) -> bool {
-    state.healthy_replica || state.eligible
 }
 
 #[cfg(test)]

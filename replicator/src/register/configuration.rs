@@ -22,8 +22,6 @@ pub struct Decision {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Vote {
     Accepts,
-    /// The node accepts, but its release cannot read decisions from the register.
-    AcceptsAsOlderRelease,
     Refuses,
     Absent,
 }
@@ -33,20 +31,14 @@ pub enum Vote {
 pub enum Verdict {
     /// Store the decision in the register, with [`decide`].
     Decide,
-    /// Tell each node to commit, as older releases require.
-    CommitEach,
     Abort,
 }
 
-/// Counts the votes of all nodes. If a node runs an older release, none may be absent.
+/// Counts the votes of all nodes.
 pub fn verdict(votes: &[Vote]) -> Verdict {
-    let count = |vote| votes.iter().filter(|other| **other == vote).count();
-    if count(Vote::Refuses) > 0 {
-        Verdict::Abort
-    } else if count(Vote::AcceptsAsOlderRelease) == 0 && count(Vote::Accepts) >= QUORUM {
+    let accepting = votes.iter().filter(|vote| **vote == Vote::Accepts).count();
+    if accepting >= QUORUM && !votes.contains(&Vote::Refuses) {
         Verdict::Decide
-    } else if count(Vote::Absent) == 0 {
-        Verdict::CommitEach
     } else {
         Verdict::Abort
     }
@@ -72,20 +64,6 @@ pub async fn decide(node: &impl Environment, decision: &Decision) -> Result<(), 
         }),
     )
     .await
-}
-
-/// Withdraws the last decision after a [`Verdict::CommitEach`]. Otherwise a node of an older release would install that
-/// outdated decision once it is upgraded. All nodes take part in such a change, so each does this for its own copy.
-pub fn supersede(node: &impl Environment) {
-    let configuration = node.copy().configuration.map(|last| Order {
-        revision: last.revision.saturating_add(1),
-        value: String::new(),
-        ..last
-    });
-    node.merge(&Orders {
-        configuration,
-        ..Orders::default()
-    });
 }
 
 async fn store(node: &impl Environment, configuration: Option<Order>) -> Result<(), WriteError> {
@@ -147,14 +125,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_node_may_be_absent_unless_another_runs_an_older_release() {
+    fn one_node_may_be_absent_but_none_may_refuse() {
         assert_eq!(verdict(&[Accepts, Accepts, Absent]), Verdict::Decide);
-        assert_eq!(verdict(&[Accepts, Accepts, AcceptsAsOlderRelease]), Verdict::CommitEach);
-        for votes in [
-            [Accepts, Accepts, Refuses],
-            [Accepts, Absent, Absent],
-            [Accepts, AcceptsAsOlderRelease, Absent],
-        ] {
+        for votes in [[Accepts, Accepts, Refuses], [Accepts, Absent, Absent]] {
             assert_eq!(verdict(&votes), Verdict::Abort, "{votes:?}");
         }
     }

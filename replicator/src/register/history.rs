@@ -46,12 +46,9 @@ pub(super) fn take(node: &impl Environment, theirs: &Orders) -> bool {
     if let Some(lineage) = node.lineage() {
         let own = node.copy().history;
         let is_other = own != 0 && theirs.history != 0 && theirs.history != own;
-        // Rule 6 applies to a sender that describes its store, unless that is this node. For one that does not, such as
-        // an older release, rules 1 and 2 are checked directly.
-        let is_refused = match &theirs.summary {
-            Some(summary) => summary.store != lineage.store() && !lineage.may_adopt(summary.id, summary),
-            None => lineage.is_other(theirs.history) || (theirs.alone && own != 0 && lineage.stage() == Stage::Quorum),
-        };
+        // Rule 6 applies to every sender but this node.
+        let is_refused = (theirs.summary.as_ref())
+            .is_none_or(|summary| summary.store != lineage.store() && !lineage.may_adopt(summary.id, summary));
         if is_other || is_refused || lineage.outlived().is_some() {
             return false;
         }

@@ -64,8 +64,7 @@ pub trait Environment {
     fn lineage(&self) -> Option<Arc<Lineage>> {
         None
     }
-    /// Returns true if this peer's store conflicts with this node's. It is needed for a peer of an older release, whose
-    /// messages do not show that.
+    /// Returns true if this peer's store conflicts with this node's. Such a peer is sent no orders.
     fn is_foreign(&self, _peer: &str) -> bool {
         false
     }
@@ -94,14 +93,6 @@ pub async fn accept(node: &impl Environment, sent: &Orders) -> Result<Orders, St
     history::stamp(node, node.copy()).ok_or_else(|| OTHER_HISTORY.into())
 }
 
-/// Does what [`accept`] does, for the peer with this name.
-pub async fn accept_from(node: &impl Environment, peer: &str, sent: &Orders) -> Result<Orders, String> {
-    if sent.summary.is_none() && node.is_foreign(peer) {
-        return Err(OTHER_HISTORY.into());
-    }
-    accept(node, sent).await
-}
-
 /// Runs [`accept`] on a node, which may be this one, and merges the copy that it returns.
 async fn send_to(node: &impl Environment, name: &str, sent: &Orders) -> Result<Orders, String> {
     let sent = history::stamp(node, sent.clone()).ok_or("this node's store is obsolete")?;
@@ -127,7 +118,7 @@ async fn exchange(node: &impl Environment, sent: &Orders, wanted: usize) -> Resu
             .map_err(|why| format!("{name}: {why}"))?;
         covers(&theirs, sent)
             .then_some(())
-            .ok_or_else(|| format!("{name}: it runs an older release"))
+            .ok_or_else(|| format!("{name}: it has not stored the orders"))
     };
     if node.is_alone() {
         return ask(node.own_name()).await.map(|()| Vec::new()).map_err(|why| vec![why]);
@@ -326,7 +317,7 @@ pub fn hear(node: &impl Environment, status: &NodeStatus) -> bool {
     if let Some(theirs) = &status.orders
         && !theirs.by_key.is_empty()
     {
-        // An older release names its history only in the status.
+        // A copy that has no history yet belongs to that of its node's store.
         let history = if theirs.history != 0 {
             theirs.history
         } else {
@@ -406,17 +397,12 @@ fn placement_orders(
 /// record.
 pub fn records(report: &AgentReport, node: &str, is_active: bool) -> impl Iterator<Item = (String, String)> + use<> {
     let own = Record::Agent(node).to_string();
-    // The agent of an older release, which reports no findings, carries out orders without recording them. Clear its
-    // record, or a newer agent would later carry out those orders again.
-    let cleared = report.findings.is_none().then(|| (own.clone(), String::new()));
     let allowed = report
         .records
         .clone()
         .into_iter()
         .filter(move |(key, _)| is_active || *key == own);
-    allowed
-        .chain(cleared)
-        .map(|(key, value)| (Key::Record(&key).to_string(), value))
+    allowed.map(|(key, value)| (Key::Record(&key).to_string(), value))
 }
 
 #[cfg(test)]

@@ -27,28 +27,16 @@ pub(super) fn of_source(begun: &Begun) -> Ancestry {
 ///
 /// If the ancestries cannot show that, the source must lead a quorum of three voters, and must not be known to have
 /// forked.
-///
-/// A source of an older release does not report whether it leads such a quorum, so `is_trusted` decides. It is refused
-/// all the same if its store has shown an ancestry before (`Relation::Compatible`), because it was then restored from a
-/// backup, together with that release.
-pub(super) fn check(
-    history: u64,
-    own: &Ancestry,
-    begun: &Begun,
-    relation: Relation,
-    is_trusted: bool,
-) -> Result<(), ResyncError> {
+pub(super) fn check(history: u64, own: &Ancestry, begun: &Begun, relation: Relation) -> Result<(), ResyncError> {
     if history != begun.history {
         // The store is empty, or an operator has replaced its history.
         return Ok(());
     }
-    let is_trusted_older_release = is_trusted && relation != Relation::Compatible;
-    let leads_quorum = begun.has_quorum.unwrap_or(is_trusted_older_release);
     match of_source(begun).contains(own) {
         Containment::All => Ok(()),
         Containment::LacksSome => Err(ResyncError::SourceLacksEntries),
         Containment::Unknown if relation == Relation::Forked => Err(ResyncError::SourceLacksEntries),
-        Containment::Unknown if leads_quorum => Ok(()),
+        Containment::Unknown if begun.has_quorum() => Ok(()),
         Containment::Unknown => Err(ResyncError::UnknownAncestry),
     }
 }
@@ -116,36 +104,21 @@ mod tests {
         let from = |spans: &[proto::Span], has_quorum| Begun {
             history: 7,
             ancestry: spans.to_vec(),
-            has_quorum,
+            has_quorum: Some(has_quorum),
             ..Begun::default()
         };
-        for (relation, source, error) in [
-            (Relation::Compatible, from(&[], None), ResyncError::UnknownAncestry),
-            (Relation::Forked, from(&[], None), ResyncError::SourceLacksEntries),
-            (
-                Relation::Forked,
-                from(&[span(3, 60, 90)], Some(true)),
-                ResyncError::SourceLacksEntries,
-            ),
-        ] {
-            assert_eq!(check(7, &own, &source, relation, true), Err(error));
-        }
-        let check = |history, own: &Ancestry, begun: &Begun, is_trusted| {
-            check(history, own, begun, Relation::Unknown, is_trusted)
-        };
         let (covers, later, forked) = ([span(2, 40, 90)], [span(3, 60, 90)], [span(3, 50, 90)]);
-        assert_eq!(check(7, &own, &from(&covers, Some(false)), false), Ok(()));
-        assert_eq!(check(7, &own, &from(&later, Some(true)), false), Ok(()));
-        assert_eq!(check(7, &own, &from(&[], None), true), Ok(()));
         assert_eq!(
-            check(0, &Ancestry::default(), &from(&later, Some(false)), false),
-            Ok(())
+            check(7, &own, &from(&later, true), Relation::Forked),
+            Err(ResyncError::SourceLacksEntries)
         );
-        for untrusted in [from(&later, Some(false)), from(&[], None)] {
-            assert_eq!(check(7, &own, &untrusted, false), Err(ResyncError::UnknownAncestry));
-        }
+        let check = |history, own: &Ancestry, begun: &Begun| check(history, own, begun, Relation::Unknown);
+        assert_eq!(check(7, &own, &from(&covers, false)), Ok(()));
+        assert_eq!(check(7, &own, &from(&later, true)), Ok(()));
+        assert_eq!(check(0, &Ancestry::default(), &from(&later, false)), Ok(()));
+        assert_eq!(check(7, &own, &from(&later, false)), Err(ResyncError::UnknownAncestry));
         assert_eq!(
-            check(7, &own, &from(&forked, Some(true)), true),
+            check(7, &own, &from(&forked, true)),
             Err(ResyncError::SourceLacksEntries)
         );
     }

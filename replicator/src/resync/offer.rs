@@ -120,8 +120,7 @@ pub fn agrees<D: Disk, M: Meta>(own: &Source<'_, D, M>, offer: &NodeStatus, begu
     accepts(history, begun)?;
     let committed = own.ancestry()?;
     let relation = own.lineage.relation(offer.id);
-    let is_trusted = !offer.alone && !offer.recovering;
-    ancestry::check(history, &committed, begun, relation, is_trusted)?;
+    ancestry::check(history, &committed, begun, relation)?;
     let logged = own.fingerprints(committed.with_log(own.log)?);
     ancestry::check_log(history, &logged, begun).inspect_err(|_| own.lineage.prove_fork(offer.id, None))
 }

@@ -144,7 +144,7 @@ impl Pass {
     }
 
     /// Adds an answer with hashes of the source's log entries to `pages`, and returns the next request. With these
-    /// hashes, this node can recognise a fork of the third node's log. An older release sends none.
+    /// hashes, this node can recognise a fork of the third node's log.
     fn take_hashes(&mut self, pages: &mut Vec<(Bytes, Bytes)>, answer: KeysAnswer) -> Result<Action, Stop> {
         let are_hashes = answer
             .pairs
@@ -278,8 +278,7 @@ impl<D: Disk> Receiver<D> {
         let hashes = target.hashes()?;
         let record = stored_relations(&self.disk, &target.given_up().store)?.remove(&source.0);
         let relation = record.unwrap_or_default().relation;
-        let is_trusted = true;
-        ancestry::check(history, &ancestry, &begun, relation, is_trusted).map_err(Stop::Retry)?;
+        ancestry::check(history, &ancestry, &begun, relation).map_err(Stop::Retry)?;
         ancestry::check_log(history, &Fingerprints { ancestry, hashes }, &begun).map_err(Stop::Retry)?;
         if !target.begin_from(origin)? {
             return Err(Stop::Retry(ResyncError::OtherHistory));

@@ -105,6 +105,19 @@ pub fn write(store: &Path, orders: &Orders) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_health::status::parity;
+
+    #[test]
+    fn the_register_of_release_0_5_0_is_read_with_its_ports() {
+        let orders = read(Path::new("../tests/fixtures/records/d983fd46")).unwrap();
+        assert_ne!(orders.history, 0);
+        assert!(orders.by_key["server/n2"].value.contains("runs_certbot"));
+        // A record that cannot be read would make every node wait for its ports.
+        let recorders = ["n1", "n2", "n3"]
+            .into_iter()
+            .filter(|node| !parity::awaits_ports(&orders, node));
+        assert_eq!(recorders.count(), 1);
+    }
 
     #[test]
     fn version_1_is_read_and_written_back_and_a_damaged_file_is_an_error() {

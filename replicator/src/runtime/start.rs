@@ -32,8 +32,6 @@ use tokio::sync::{mpsc, watch};
 /// The settings of one node, already validated.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// This is `net::PROTOCOL`, except in tests of other versions.
-    pub protocol: u32,
     pub store: PathBuf,
     /// The directory of the configuration, which is on a volume that is always mounted.
     pub beside: PathBuf,
@@ -118,7 +116,6 @@ impl Options {
             id: *id,
         };
         Local {
-            protocol: self.protocol,
             cluster_id: self.cluster_id.clone(),
             node: self.node.clone(),
             id: id.0,

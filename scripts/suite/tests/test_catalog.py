@@ -18,4 +18,4 @@ class EarlierReleases(unittest.TestCase):
                 if "HOLDFAST_UPGRADE_FROM" in body or "= earlier_release()" in body:
                     names.append(f"{module}::{name}")
         self.assertTrue(names)
-        self.assertEqual([name for name in names if not catalog.releases_for(name)], [])
+        self.assertEqual([name for name in names if not catalog.is_upgrade(name)], [])

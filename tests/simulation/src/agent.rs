@@ -121,7 +121,7 @@ impl Agent {
     pub fn happen(&mut self, event: Event, around: &mut Around<'_>) {
         let works = match self.kind {
             AgentKind::Gated => true,
-            AgentKind::Ungated | AgentKind::Older => false,
+            AgentKind::Ungated => false,
             AgentKind::Flaky => self.core.is_gated() != around.random.chance(5),
         };
         // The simulated agent notices a lost gate at once. If a real agent is frozen when it loses its gate, only the
@@ -132,8 +132,8 @@ impl Agent {
         self.handle(event, around);
         match self.core.gate_closes_at() {
             Some(closes_at) if works => around.kernel.gate_ms = closes_at.0,
-            Some(_) if self.kind != AgentKind::Older => around.kernel.gate_ms = 0,
-            _ => {}
+            Some(_) => around.kernel.gate_ms = 0,
+            None => {}
         }
     }
 
@@ -246,9 +246,6 @@ impl Agent {
 
     pub fn hear(&mut self, mut facts: Facts, around: &mut Around<'_>) {
         facts.heard = BootMs(around.now_ms);
-        if let Some(ungated_until) = facts.gate_needed_after.take_if(|_| self.kind == AgentKind::Older) {
-            facts.lease_until = (ungated_until.0 > 0).then_some(ungated_until);
-        }
         self.happen(Event::Facts(facts), around);
     }
 }

@@ -128,11 +128,7 @@ impl World {
             return;
         };
         let view = replica.node.view();
-        let mut facts =
-            vip_agent_core::Facts::new(&self.with_orders(id, view.lease_facts()), vip_agent_core::BootMs(0));
-        if self.has_older_daemon(id) {
-            facts.gate_needed_after = None;
-        }
+        let facts = vip_agent_core::Facts::new(&self.with_orders(id, view.lease_facts()), vip_agent_core::BootMs(0));
         let start = machine.agent_start;
         self.machines[id as usize - 1].followed_boot = Some((start, view.boot));
         let arrives_us = self.now_us + self.random.between(50, 2000);

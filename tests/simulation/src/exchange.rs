@@ -66,7 +66,6 @@ impl World {
     }
 
     pub(super) fn screen(&self, id: u64, from: NodeId, status: &mut NodeStatus) {
-        status.summary.take_if(|_| self.lack_ancestry(id, from.0));
         if let Some(local) = self.machines[id as usize - 1].local() {
             local.screen(from, status);
         }

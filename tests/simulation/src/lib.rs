@@ -29,7 +29,6 @@ mod machine;
 mod membership;
 mod model;
 mod net;
-mod older;
 mod operator;
 mod plan;
 mod procedure;

@@ -147,8 +147,6 @@ pub struct Machine {
     pub was_member: bool,
     /// The disk completes no I/O until it is replaced.
     pub has_hung_disk: bool,
-    /// The daemon is of a release without an ancestry; see `older`.
-    pub lacks_ancestry: bool,
     /// The snapshot to which an administrator may revert this machine.
     pub image: Option<super::revert::Image>,
 }
@@ -202,7 +200,6 @@ impl Machine {
             may_have_forgotten: false,
             was_member: false,
             has_hung_disk: false,
-            lacks_ancestry: false,
             image: None,
         }
     }

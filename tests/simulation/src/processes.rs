@@ -1,7 +1,6 @@
 //! Starts and ends the simulated daemons, and manages the connections between them.
 
 use super::clock::SECOND;
-use super::older;
 use super::replica::{Event, Workers};
 use super::world::{What, Whom, World};
 use holdfast_replicator::node::PeerEvent;
@@ -145,7 +144,7 @@ impl World {
             return;
         }
         for at in self.net.arrivals(from, to, self.now_us, message) {
-            let event = Event::peer(from, PeerEvent::Message(self.as_received(from, to, message)));
+            let event = Event::peer(from, PeerEvent::Message(message.clone()));
             self.schedule(at - self.now_us, Whom::Daemon(to, starts.0), What::Daemon(event));
             // The receiver closes the connection after a state message that names another history.
             let lineage = &self.replica(to).shared.lineage;
@@ -189,10 +188,7 @@ impl World {
             }
             return;
         };
-        let (mut hello, mut answer) = (one.handshake(), other.handshake());
-        if self.lack_ancestry(from, to) {
-            (hello.tip, answer.tip) = (None, None);
-        }
+        let (hello, answer) = (one.handshake(), other.handshake());
         let is_open = !frozen && !self.are_streams_blocked && self.gets_through(from, to);
         if !is_open || !self.introduce(from, to) {
             self.schedule(200_000, Whom::World, What::Connect(from, to));
@@ -208,20 +204,14 @@ impl World {
     /// that refuses a caller still answers it, also if the caller is at another address than the configured one.
     fn introduce(&self, from: u64, to: u64) -> bool {
         let lineage = |id: u64| &self.replica(id).shared.lineage;
-        let as_received = |mut theirs| {
-            if self.lack_ancestry(from, to) {
-                older::strip_introduction(&mut theirs);
-            }
-            theirs
-        };
         let meets = |id: u64, peer: u64, theirs| {
             let now_ms = self.machines[id as usize - 1].clock.at_ms(self.now_us);
             lineage(id).meet(peer, &format!("n{peer}"), theirs, now_ms)
         };
-        let hello = as_received(lineage(from).introduction());
+        let hello = lineage(from).introduction();
         lineage(to).judge_caller(&format!("n{from}"), &hello);
         let is_accepted = self.finds(to, from) && meets(to, from, &hello);
-        let answer = as_received(lineage(to).answer(&hello));
+        let answer = lineage(to).answer(&hello);
         meets(from, to, &answer) && is_accepted
     }
 

@@ -230,15 +230,11 @@ impl Environment for Node {
         true
     }
 
-    async fn send(&self, peer: &str, mut sent: Orders) -> Result<Orders, String> {
-        let (own, name, peer) = (self.port.id().0, self.own_name(), id_of(peer));
-        let lack_ancestry = self.port.in_world(move |world| world.lack_ancestry(own, peer)).await;
-        sent.summary.take_if(|_| lack_ancestry);
+    async fn send(&self, peer: &str, sent: Orders) -> Result<Orders, String> {
+        let peer = id_of(peer);
         let accept = move |port| async move {
-            let answer = register::accept_from(&Self::on(port).await, &name, &sent).await;
-            let mut answer = answer.map_err(IntegrityError::Reported)?;
-            answer.summary.take_if(|_| lack_ancestry);
-            Ok(answer)
+            let answer = register::accept(&Self::on(port).await, &sent).await;
+            answer.map_err(IntegrityError::Reported)
         };
         if self.travel(peer).await
             && let Ok(theirs) = self.port.on_peer(NodeId(peer), accept).await

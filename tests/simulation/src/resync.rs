@@ -158,10 +158,7 @@ impl World {
         // Each piece has only a few keys, so that even a small store takes many requests.
         let reader = store_resync::Source::with_pieces_of(replica.store.clone(), 1 + self.now_us as usize % 60);
         let size = Size::of(&replica.store.meta, || true).ok();
-        let mut begun = resync::begun(&reader, &session, size).map_err(reported)?;
-        if self.lack_ancestry(id, peer) {
-            super::older::strip_begun(&mut begun);
-        }
+        let begun = resync::begun(&reader, &session, size).map_err(reported)?;
         let connection = Connection {
             source: peer,
             start: self.machines[peer as usize - 1].start,

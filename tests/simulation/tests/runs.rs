@@ -126,7 +126,7 @@ const HISTORIES: [&str; 14] = [
     "stop 3, revert-others 3, on 3",
     "restart-all, stop 3, revert-others 3, restart-all, restart-all, on 3",
     "stop 3, revert-others 3, others-off 3, revert 2, on 3, on 1",
-    "restore-old-others 3, turn-over, on 3",
+    "restore-others 3, turn-over, on 3",
     "off 3, empty 1, empty 2, confirm 1",
     "others-off 1, empty 1, empty 2, empty 3, empty 1, empty 2, empty 3",
 ];

@@ -127,13 +127,6 @@ impl Node {
         Ok(started)
     }
 
-    /// Starts a daemon that imitates another release by using this version of the replication protocol.
-    pub fn start_release(&self, protocol: u32) -> Result<()> {
-        let state = State::load(&self.lab)?.with_context(|| no_lab(&self.lab))?;
-        let words = ["--protocol", &protocol.to_string(), "--config"];
-        self.spawn(&state, "holdfast", "holdfast-release", &words)
-    }
-
     /// Returns the process of the named daemon if it exists, even if it is stopped by SIGSTOP.
     pub fn daemon(&self, name: &str) -> Option<ProcessInfo> {
         let noted = self.noted_daemons().ok()?;

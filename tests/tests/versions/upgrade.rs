@@ -136,9 +136,6 @@ fn a_stop_of_the_pbx_holds_through_a_failover_to_the_other_release() {
     let Some(old) = std::env::var_os("HOLDFAST_UPGRADE_FROM").map(PathBuf::from) else {
         return skip("the upgrade needs an earlier release (`make soak STEPS=upgrade RELEASE=COMMIT`)");
     };
-    if run_ok(Command::new(old.join("holdfast")).args(["why", "--help"]), PATIENCE).is_err() {
-        return skip("this test needs release 0.3.0 or later");
-    }
     let new = find_binaries(None).unwrap();
     let lab = old_lab_with(&old, "--unit-file", &pbx("exec sleep 100000"));
     let mut nodes = lab.nodes().to_vec();
@@ -199,10 +196,6 @@ fn a_store_that_was_left_serving_alone_opens_whole_and_takes_its_peers_back() {
     let Some(old) = std::env::var_os("HOLDFAST_UPGRADE_FROM").map(PathBuf::from) else {
         return skip("the upgrade needs an earlier release (`make soak STEPS=upgrade RELEASE=COMMIT`)");
     };
-    let help = run_ok(Command::new(old.join("holdfast")).args(["recover", "--help"]), PATIENCE).unwrap();
-    if !help.contains("--alone") {
-        return skip("that release cannot serve alone");
-    }
     let lab = old_lab(&old);
     let survivor = ready(&lab);
     let record = |name: &str| {
@@ -250,7 +243,7 @@ fn cluster_restart_asks_for_each_node_that_it_cannot_restart() {
         .arg(first.files().config());
     let (mut restart, mut asked) = (command.stdout(Stdio::piped()).spawn().unwrap(), Vec::new());
     for line in BufReader::new(restart.stdout.take().unwrap()).lines() {
-        if let Some((name, _)) = line.unwrap().split_once(" runs an older release") {
+        if let Some((name, _)) = line.unwrap().split_once(" has no systemd service") {
             assert_ne!(ready(&lab).name(), name);
             asked.push(upgrade(&lab, lab.node(name), &new));
         }

@@ -58,8 +58,8 @@ pub struct Facts {
     pub hold: Duration,
     /// The role is suspended because the disks stall. The lease is still renewed.
     pub stalled: bool,
-    /// Identifies the role's mount by the daemon's start and the role epoch. An older daemon does not report it.
-    pub mount: Option<(u64, u64)>,
+    /// Identifies the role's mount by the daemon's start and the role epoch.
+    pub mount: (u64, u64),
     /// When this message arrived.
     pub heard: BootMs,
     pub orders: Orders,
@@ -99,7 +99,7 @@ impl Facts {
             grace_until: instant(wire.grace_until_ms),
             hold: Duration::from_millis(wire.hold_ms),
             stalled: wire.stalled,
-            mount: wire.role_epoch.map(|epoch| (wire.boot, epoch)),
+            mount: (wire.boot, wire.role_epoch()),
             heard,
             orders: Orders {
                 stopped: wire.pbx_stopped,
@@ -206,7 +206,7 @@ mod tests {
             is_alone: false,
             mount_is_scanned: false,
             is_full: false,
-            mount: None,
+            mount: (0, 0),
         }
     }
 

@@ -298,9 +298,8 @@ pub struct Core {
     stored_record: Option<record::Record>,
     /// How the VIP failed under an earlier agent, when this node was last active.
     earlier_vip_failures: Vec<String>,
-    /// The term of the role that the last facts have reported, or `None` without a role. The running units use that
-    /// role's mount, unless `has_stale_units` is set.
-    mount_term: Option<u64>,
+    /// The last facts have reported a role. The running units use that role's mount, unless `has_stale_units` is set.
+    has_mount: bool,
     /// Units still run on the mount of an earlier role. Their open files are dead, so they must be killed.
     has_stale_units: bool,
     /// The term of this node's latest role.
@@ -351,7 +350,7 @@ impl Core {
             role_history: mandate::RoleHistory::default(),
             stored_record: None,
             earlier_vip_failures: Vec::new(),
-            mount_term: None,
+            has_mount: false,
             has_stale_units: false,
             role_term: 0,
             released_term: 0,
@@ -729,7 +728,7 @@ impl Core {
                         address.resume(now.boot, facts.vip_not_before);
                     }
                 }
-                self.mount_term = Some(facts.term);
+                self.has_mount = true;
                 self.role_term = facts.term;
             }
             _ => {
@@ -738,7 +737,7 @@ impl Core {
                     self.role_term = self.role_term.max(facts.term);
                     self.last_run_term = self.role_term;
                 }
-                self.mount_term = None;
+                self.has_mount = false;
                 self.has_stale_units = false;
             }
         }
@@ -756,19 +755,7 @@ impl Core {
             // nothing running.
             return facts.role != Role::Promoting;
         };
-        match self.mount_term {
-            Some(_) if facts.mount.is_some() => facts.mount == last.mount,
-            // An older daemon does not identify its mount, so the term and the sequence of roles must decide.
-            Some(term) if term == facts.term => true,
-            // This node was elected again while it was suspended. The mount has not ended, so the calls continue.
-            Some(_) if self.is_connection_unbroken => match last.role {
-                Role::Suspended => true,
-                // The node stays in its role under a new term. Only a promotion means a new mount.
-                Role::Active => facts.role != Role::Promoting,
-                _ => false,
-            },
-            _ => false,
-        }
+        self.has_mount && facts.mount == last.mount
     }
 
     /// Completes whatever was waiting for units to stop: the kill of stale units, and the operator's orders.

@@ -35,8 +35,8 @@ pub(super) struct OrderTracker {
 }
 
 impl OrderTracker {
-    /// Continues from the previous agent's record. Call this before the first `hear`. Without a record, the previous
-    /// agent was of an older release, and the orders so far count as carried out.
+    /// Continues from the previous agent's record. Call this before the first `hear`. Without a record, the orders so
+    /// far count as carried out.
     pub(super) fn resume(&mut self, recorded: Option<Completed>, facts: &Facts) {
         self.completed = recorded.unwrap_or_else(|| Completed {
             stop: facts.orders.stop_revision,

@@ -189,6 +189,9 @@ impl World {
     }
 
     pub(super) fn facts(&self, role: Role, term: u64, lease_ms: u64) -> Facts {
+        // A daemon keeps its mount if it is elected again during a suspension.
+        let last = self.core.facts.as_ref();
+        let kept = last.filter(|last| last.term == term || last.role == Role::Suspended);
         Facts {
             role,
             term,
@@ -203,7 +206,7 @@ impl World {
             stable_elsewhere: self.stable_elsewhere,
             hold: Duration::ZERO,
             stalled: false,
-            mount: None,
+            mount: kept.map_or((0, term), |last| last.mount),
             node: self.node.clone(),
             records: self.records.clone(),
             part_restarts: self.part_restarts.clone(),

@@ -43,8 +43,7 @@ impl PeerProcess {
         Some(Self { pid, pidfd })
     }
 
-    /// Returns the daemon if `facts` name this process as their sender. They do not if a proxy forwards the socket, or
-    /// if the daemon is of an older release, which reports no pid.
+    /// Returns the daemon if `facts` name this process as their sender. They do not if a proxy forwards the socket.
     pub(crate) fn into_daemon(self, facts: &LeaseFacts) -> Option<Daemon> {
         (i64::from(self.pid) == i64::from(facts.pid)).then_some(Daemon {
             pidfd: self.pidfd,

@@ -74,6 +74,7 @@ impl Daemon {
         *self.renewing.lock() = true;
         let mut facts = self.facts.lock();
         (facts.role, facts.term) = (role.into(), term);
+        facts.role_epoch = Some(term);
     }
 
     pub(crate) fn set(&self, change: impl FnOnce(&mut LeaseFacts)) {

@@ -21,7 +21,9 @@ fn each_released_file_keeps_the_values_that_it_has() {
             let effective = settings::of(&config, &monitoring);
             let written: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
             for table in ["store", "mount", "scrub", "floors", "timers", "vip"] {
-                for (key, value) in written[table].as_table().unwrap() {
+                // The first release has no floors.
+                let keys = written.get(table).map(|keys| keys.as_table().unwrap());
+                for (key, value) in keys.into_iter().flatten() {
                     assert_eq!(effective[&format!("{table}.{key}")], value.to_string(), "{path:?}");
                 }
             }
@@ -31,7 +33,7 @@ fn each_released_file_keeps_the_values_that_it_has() {
             count += 1;
         }
     }
-    assert_eq!(count, 6);
+    assert_eq!(count, 10);
 }
 
 #[test]

@@ -17,10 +17,9 @@ fn neither_a_new_configuration_nor_its_backup_is_readable_by_everyone() {
     for (before, after) in [(0o644, 0o600), (0o640, 0o640), (0o600, 0o600)] {
         fs::write(&file, "old").unwrap();
         fs::set_permissions(&file, Permissions::from_mode(before)).unwrap();
-        let mut replacement = Replacement::prepare(&file, "old".into(), "new").unwrap();
+        let replacement = Replacement::prepare(&file, "old".into(), "new").unwrap();
         assert_eq!(mode(&file.with_extension("toml.staged")), after);
-        replacement.commit().unwrap();
-        assert_eq!(mode(&replacement.finish().unwrap().unwrap()), after);
+        assert_eq!(mode(&replacement.commit().unwrap()), after);
         assert_eq!(mode(&file), after);
     }
 }

@@ -172,21 +172,15 @@ fn a_replacement_leaves_the_old_file_or_the_new_one_with_a_backup() {
     let before = names();
     let prepare = || Replacement::prepare(&file, GOOD.into(), "new").unwrap();
     drop(prepare());
-    let mut undone = prepare();
-    undone.commit().unwrap();
-    undone.roll_back().unwrap();
     assert_eq!((fs::read_to_string(&file).unwrap().as_str(), names()), (GOOD, before));
 
-    let mut late = prepare();
+    let late = prepare();
     directory.write("edited");
     assert!(late.commit().is_err());
-    drop(late);
     assert_eq!(fs::read_to_string(&file).unwrap(), "edited");
 
     directory.write(GOOD);
-    let mut done = prepare();
-    done.commit().unwrap();
-    let backup = done.finish().unwrap().unwrap();
+    let backup = prepare().commit().unwrap();
     assert_eq!(
         [&file, &backup].map(|path| fs::read_to_string(path).unwrap()),
         ["new", GOOD]

@@ -240,7 +240,7 @@ fn describe<'a>(listed: impl IntoIterator<Item = &'a Listed> + Clone) -> String 
     lines.join("\n")
 }
 
-/// Adds a command to the event history. An older daemon refuses that, which must not fail the command.
+/// Adds a command to the event history. A refusal must not fail the command.
 fn record_command<T>(target: &Target, command: String, outcome: &anyhow::Result<T>) {
     let error = outcome
         .as_ref()

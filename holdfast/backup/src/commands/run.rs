@@ -102,7 +102,7 @@ impl Run {
             (0, Some(_)) => Ok(true),
             (0, None) if self.once_per_cluster => Ok(false),
             (0, None) => Err((
-                anyhow::anyhow!("no backup was made, because the daemon is of an older release"),
+                anyhow::anyhow!("no backup was made, because the daemon has skipped the job"),
                 1,
             )),
             (code, _) => Err((anyhow::anyhow!("the backup exited with {code}"), code)),

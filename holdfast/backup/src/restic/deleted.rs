@@ -88,17 +88,16 @@ pub(super) fn write_lists(directory: &RootedPath, snapshot: &Path, config: &Conf
     records
 }
 
-/// Calls `each` for about `limit` of the daemon's oldest records. A daemon of an older release has none. The inner
-/// error is that of `each`.
+/// Calls `each` for about `limit` of the daemon's oldest records. The inner error is that of `each`.
 async fn read_records(
     daemon: Channel,
     limit: usize,
     mut each: impl FnMut(Deletion) -> Result<()>,
 ) -> Result<Result<()>, tonic::Status> {
-    let mut pieces = match RetentionClient::new(daemon).deletions(DeletionsRequest {}).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(Ok(())),
-        answer => answer?.into_inner(),
-    };
+    let mut pieces = RetentionClient::new(daemon)
+        .deletions(DeletionsRequest {})
+        .await?
+        .into_inner();
     let mut count = 0;
     let mut outcome = Ok(());
     while count < limit

@@ -21,7 +21,6 @@ use holdfast_system::escape;
 use holdfast_system::program::Output;
 use holdfast_system::safe_path::{RootedPath, walk};
 use prost::Message as _;
-use tonic::Code;
 
 use super::checksums::hash_file;
 use super::deleted::{newest_then_sparser, write_list};
@@ -36,26 +35,19 @@ const LIST_BYTES_MAX: usize = 2 << 30;
 const IMPORTED_WITHIN: Duration = Duration::from_secs(600);
 const SHOWN_MAX: usize = 20;
 
-/// Fetches the list from the active node and writes it into `directory`. An active node of an older release has no
-/// list, and then nothing is written.
+/// Fetches the list from the active node and writes it into `directory`.
 pub(super) fn write(directory: &RootedPath, config: &Config) -> Result<()> {
     let request = async |to| {
-        let mut parts = match HoldsClient::new(to).export(ExportRequest {}).await {
-            Err(status) if status.code() == Code::Unimplemented => return Ok(None),
-            answer => answer?.into_inner(),
-        };
+        let mut parts = HoldsClient::new(to).export(ExportRequest {}).await?.into_inner();
         // Protobuf decodes concatenated messages as one, so the parts are simply appended.
         let mut list = Vec::new();
         while let Some(part) = parts.message().await? {
             list.extend(part.encode_to_vec());
         }
-        Ok(Some(list))
+        Ok(list)
     };
     let list = block_on(Nodes(config).ask_active(request))?;
-    match list {
-        Some(list) => write_list(directory, LIST, |file| Ok(file.write_all(&list)?)),
-        None => Ok(()),
-    }
+    write_list(directory, LIST, |file| Ok(file.write_all(&list)?))
 }
 
 /// Reads the list of a backup. It fails if the backup has none although its cluster may have had holds.

@@ -37,7 +37,7 @@ pub struct Source<'a> {
     pub path: &'a Path,
     pub cluster: &'a str,
     pub node: &'a str,
-    /// The creation time of the file system, or 0 if the daemon is of an older release.
+    /// The creation time of the file system, or 0 if the daemon knows none.
     pub file_system_created_ns: u64,
 }
 

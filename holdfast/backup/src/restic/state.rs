@@ -12,7 +12,6 @@ use holdfast_health::status::view::Cluster;
 use holdfast_proto::backups::jobs_client::JobsClient;
 use holdfast_proto::backups::{self, TurnRequest};
 use tokio::sync::oneshot;
-use tonic::Code;
 
 use super::Repository;
 use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
@@ -68,7 +67,6 @@ impl<'a> Records<'a> {
         })
     }
 
-    /// Stores a record. With a daemon of an older release, this succeeds and stores nothing.
     pub(super) fn write<T: State>(&self, state: &T) -> Result<()> {
         if !self.is_timer_repository {
             return Ok(());
@@ -79,18 +77,13 @@ impl<'a> Records<'a> {
         };
         block_on(async {
             let daemon = Daemon::connect(self.socket.to_owned()).await?;
-            let call = async {
-                match JobsClient::new(daemon.channel()).set_state(state).await {
-                    Err(status) if status.code() == Code::Unimplemented => Ok(tonic::Response::new(())),
-                    answer => answer.map(|answer| answer.map(drop)),
-                }
-            };
-            Ok(daemon.answer(ANSWER_WITHIN, call).await?)
+            let mut client = JobsClient::new(daemon.channel());
+            daemon.answer(ANSWER_WITHIN, client.set_state(state)).await?;
+            Ok(())
         })
     }
 
-    /// Takes the turn at a job. Returns `None` if the daemon is of an older release, or if the job is running and
-    /// `wait` is false.
+    /// Takes the turn at a job. Returns `None` if the job is running and `wait` is false.
     pub(super) fn take_turn(&self, job: &str, wait: bool) -> Result<Option<Turn>> {
         let socket = self.socket.to_owned();
         let request = TurnRequest {
@@ -104,10 +97,7 @@ impl<'a> Records<'a> {
         std::thread::spawn(move || {
             let hold = async {
                 let mut client = JobsClient::new(Daemon::connect(socket).await?.channel());
-                let mut stream = match client.take_turn(request).await {
-                    Err(status) if status.code() == Code::Unimplemented => return Ok(()),
-                    answer => answer?.into_inner(),
-                };
+                let mut stream = client.take_turn(request).await?.into_inner();
                 if stream.message().await?.is_some() && report.send(Ok(())).is_ok() {
                     tokio::select! {
                         _ = stream.message() => {}

@@ -148,7 +148,7 @@ impl Upkeep<'_> {
     pub fn check(&self, reads_all: bool) -> Result<()> {
         let (round, found) = self
             .begin(true)?
-            .context("the daemon is of an older release; restart it first")?;
+            .context("the daemon stopped while the check waited for its turn; try again")?;
         round.check(&found, reads_all)
     }
 

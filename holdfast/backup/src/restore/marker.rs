@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use holdfast_cluster::procedure::restore_marker::Origin;
 use holdfast_cluster::server::RESTORE_MARKER;
 use holdfast_proto::control::{ClusterStatus, NodeStatus};
@@ -76,24 +76,13 @@ impl Marker {
     }
 }
 
-/// Returns this node's status if a restore can run here: it must be the active node, and no node may run a release that
-/// ignores the marker.
+/// Returns this node's status if a restore can run here: it must be the active node.
 pub fn active_here(cluster: &ClusterStatus) -> Result<&NodeStatus> {
     let heard = cluster
         .nodes
         .iter()
         .filter(|node| !node.removed && node.last_heard_unix_ms > 0);
     let mut nodes = heard.filter_map(|node| node.status.as_ref());
-    // A node that is being resynced is exempt, because its status lacks most fields.
-    if let Some(older) = nodes
-        .clone()
-        .find(|status| !status.guards_restores && status.copy.is_none())
-    {
-        bail!(
-            "{} runs an older release, which could start the PBX during a restore; upgrade it first",
-            older.name
-        );
-    }
     let own = nodes.find(|status| status.name == cluster.asked && status.writable);
     own.with_context(|| match cluster.active.as_str() {
         "" => "this command needs an active node, and there is none; see `holdfast status`".into(),

@@ -2,16 +2,13 @@
 //!
 //! A standby cannot know how much of the log is committed. The active node therefore appends an entry, the barrier,
 //! while it holds the lease. Once this node has applied the barrier, it has every earlier change. The entry is a digest
-//! check, because every release understands that entry and every node applies it without delay.
+//! check, because every node applies that entry without delay.
 
 use super::directories;
 use bytes::Bytes;
 use holdfast_cluster::node::integrity::Integrity;
 use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::peers::{Peers, calling_peer_id, within};
-use holdfast_proto::control::CheckRequest;
-use holdfast_proto::control::check_event::Event;
-use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::snapshot::barrier_client::BarrierClient;
 use holdfast_proto::snapshot::barrier_server::{Barrier, BarrierServer};
 use holdfast_proto::snapshot::{PlaceAnswer, PlaceRequest};
@@ -23,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 /// The request is refused after this long without any progress. That is enough for a failover.
 const PATIENCE_MS: u64 = 10_000;
@@ -72,28 +69,8 @@ async fn insert_on(peers: &Peers, active: &str) -> Result<LogIndex, Status> {
         .client
         .channel(active)
         .map_err(|why| Status::not_found(why.to_string()))?;
-    let (mut barrier, mut control) = (BarrierClient::new(channel.clone()), ControlClient::new(channel));
-    match barrier.place(PlaceRequest {}).await {
-        Err(status) if status.code() == Code::Unimplemented => {}
-        answer => return Ok(LogIndex(answer?.into_inner().index)),
-    }
-    // An older release lacks the `Barrier` service, but it appends the same entry for a quick check.
-    if !peers.fresh_status(active).await.is_some_and(|status| status.writable) {
-        return Err(no_lease());
-    }
-    let quick = CheckRequest {
-        quick: true,
-        ..CheckRequest::default()
-    };
-    let mut events = control.check(quick).await?.into_inner();
-    while let Some(event) = events.message().await? {
-        if let Some(Event::Verdict(verdict)) = event.event
-            && verdict.at_index > 0
-        {
-            return Ok(LogIndex(verdict.at_index));
-        }
-    }
-    Err(Status::unavailable("it did not report a log index"))
+    let placed = BarrierClient::new(channel).place(PlaceRequest {}).await?;
+    Ok(LogIndex(placed.into_inner().index))
 }
 
 async fn insert(local: &LocalNode, peers: &Peers) -> Result<LogIndex, String> {

@@ -6,9 +6,7 @@
 use super::Context;
 use super::registry::Reservation;
 use holdfast_cluster::node::orders::Register;
-use holdfast_cluster::node::peers::Peers;
 use holdfast_health::status::jobs;
-use holdfast_proto::control::NodeStatus;
 use holdfast_proto::snapshot::CreateRequest;
 use holdfast_replicator::register::turns;
 use holdfast_system::clock::unix_ms;
@@ -64,23 +62,6 @@ pub(super) async fn pause_between_claims() {
     sleep(Duration::from_millis(rand::random_range(300..1500))).await;
 }
 
-/// Returns a peer that has a temporary snapshot with this name. An older release does not claim its turn in the
-/// register. It only shows the snapshot's name in its status, and looks for that name in this node's status.
-async fn name_reserved_on(peers: &Peers, name: &str) -> Option<String> {
-    peers.refresh().await;
-    let has_it = |status: NodeStatus| {
-        status
-            .snapshots
-            .iter()
-            .any(|snapshot| snapshot.name == name && snapshot.temporary)
-    };
-    peers
-        .client
-        .names()
-        .into_iter()
-        .find(|peer| peers.last_status(peer).is_some_and(has_it))
-}
-
 /// Waits until this node may run the job, or another node has completed it. `waiting` receives a description of what
 /// the request is waiting for. The future may be cancelled.
 pub(super) async fn wait_for_turn<'a>(
@@ -98,8 +79,7 @@ pub(super) async fn wait_for_turn<'a>(
         let claimed = match claim(context, name, &mut rivals).await {
             Ok(turn) => {
                 let temporary = true;
-                let mine = Turn::Mine(context.snapshots.reserve(name, temporary)?, turn);
-                name_reserved_on(&context.peers, name).await.map_or(Ok(mine), Err)
+                Ok(Turn::Mine(context.snapshots.reserve(name, temporary)?, turn))
             }
             Err(rival) => Err(rival),
         };

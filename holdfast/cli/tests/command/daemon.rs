@@ -25,6 +25,7 @@ pub(crate) struct Daemon {
 #[derive(Clone, Default)]
 pub(crate) struct Answers {
     pub(crate) active: Option<&'static str>,
+    pub(crate) version: &'static str,
     pub(crate) differences: u64,
     pub(crate) not_checked: Vec<String>,
     /// Ends the stream of a check before its verdict.
@@ -60,10 +61,11 @@ fn events<T: Send + 'static>(events: Vec<T>) -> Response<Events<T>> {
     Response::new(Box::pin(tokio_stream::iter(events.into_iter().map(Ok))))
 }
 
-fn node(name: &str, role: Role) -> PeerView {
+fn node(name: &str, role: Role, version: &str) -> PeerView {
     let status = NodeStatus {
         name: name.into(),
         role: role.into(),
+        version: version.into(),
         mounted: true,
         ..NodeStatus::default()
     };
@@ -94,7 +96,9 @@ impl Control for Answers {
                 Role::Standby
             }
         };
-        let nodes = ["n1", "n2", "n3"].map(|name| node(name, role(name))).to_vec();
+        let nodes = ["n1", "n2", "n3"]
+            .map(|name| node(name, role(name), self.version))
+            .to_vec();
         let active = self.active.unwrap_or_default().to_owned();
         Ok(Response::new(ClusterStatus {
             cluster: "pbx".into(),

@@ -25,6 +25,22 @@ fn status_of_an_active_cluster() {
 }
 
 #[test]
+fn a_daemon_before_release_0_5_0_is_not_taken_for_healthy() {
+    let daemon = Daemon::with(Answers {
+        active: Some("n2"),
+        version: "0.4.0",
+        ..Answers::default()
+    });
+    for command in ["status", "health", "why"] {
+        let (code, said, complaint) = ask(&daemon, &[command]);
+        let output = said + &complaint;
+        assert_ne!(code, 0, "{output}");
+        assert!(output.contains("n1 runs Holdfast 0.4.0"), "{output}");
+        assert!(output.contains("Bring all nodes to 0.5.0 first"), "{output}");
+    }
+}
+
+#[test]
 fn status_without_an_active_node() {
     let daemon = Daemon::with(Answers::default());
     assert_eq!(ask(&daemon, &["status"]).0, 1);

@@ -21,14 +21,7 @@ pub fn problems(answer: &ApplyAnswer) -> Vec<String> {
                 .map(|why| format!("{}: {why}", node.node)),
         );
     }
-    let uncertain = answer.nodes.iter().filter(|node| node.may_have_changed);
-    let uncertain: Vec<&str> = uncertain.map(|node| node.node.as_str()).collect();
-    if !uncertain.is_empty() {
-        problems.push(format!(
-            "The change was rolled back, but {} did not confirm that. Run `holdfast config diff` when it answers.",
-            uncertain.join(" and ")
-        ));
-    } else if !problems.is_empty() && answer.committed {
+    if !problems.is_empty() && answer.committed {
         problems.push("The change is decided, but it is not in effect everywhere yet. See `holdfast status`.".into());
     } else if !problems.is_empty() {
         problems.push("Nothing was changed on any node.".into());

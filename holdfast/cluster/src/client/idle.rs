@@ -12,7 +12,7 @@ use holdfast_health::status::{Key, orders};
 use holdfast_proto::control::waiting_orders_client::WaitingOrdersClient;
 use holdfast_proto::control::{Order, WaitingOrder};
 use holdfast_system::escape::printable;
-use tonic::{Code, Response, Streaming};
+use tonic::Streaming;
 
 use crate::client::Daemon;
 use crate::client::outcome::Show;
@@ -51,24 +51,15 @@ fn cancelled(why: impl Into<String>) -> Error {
     Error::NotIdle { why: why.into() }
 }
 
-/// Puts the command into the register until the returned stream is dropped. Also returns its revision there. Returns
-/// `None` if the daemon is of an older release, which cannot do that.
-async fn announce(daemon: &Daemon, command: &str) -> Result<Option<(u64, Streaming<Order>)>> {
+/// Puts the command into the register until the returned stream is dropped. Also returns its revision there.
+async fn announce(daemon: &Daemon, command: &str) -> Result<(u64, Streaming<Order>)> {
     let mut client = WaitingOrdersClient::new(daemon.channel());
-    let call = async {
-        let command = command.to_owned();
-        match client.announce(WaitingOrder { command }).await {
-            Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-            answer => answer.map(|answer| answer.map(Some)),
-        }
-    };
-    let Some(mut stream) = daemon.answer(ANNOUNCE_WITHIN, call).await? else {
-        return Ok(None);
-    };
-    Ok(Some((
-        daemon.next(ANNOUNCE_WITHIN, &mut stream).await?.revision,
-        stream,
-    )))
+    let command = command.to_owned();
+    let mut stream = daemon
+        .answer(ANNOUNCE_WITHIN, client.announce(WaitingOrder { command }))
+        .await?;
+    let order = daemon.next(ANNOUNCE_WITHIN, &mut stream).await?;
+    Ok((order.revision, stream))
 }
 
 /// Polls the status until there are no calls. `shown` is the last reason for waiting that was shown.
@@ -130,7 +121,7 @@ async fn poll(
 
         // The command is announced only once it really has to wait.
         if shown.is_empty() {
-            announced = announce(daemon, command).await?;
+            announced = Some(announce(daemon, command).await?);
         }
         revision = announced.as_ref().map(|(revision, _)| *revision).or(revision);
         if state != *shown {

@@ -84,7 +84,6 @@ impl Nodes<'_> {
 
     /// Writes files next to the node's configuration. Returns a sentence about where it keeps the previous ones.
     pub async fn replace_files(&self, node: usize, files: Vec<SharedFile>) -> Result<Vec<String>> {
-        // An older release ignores the flag. It then refuses the request, because the configuration in it is empty.
         let request = MigrateRequest {
             files,
             only_update_profile: true,
@@ -197,7 +196,7 @@ impl Nodes<'_> {
             };
             let answer = timeout(limit, request(channel)).await.context("it does not answer")?;
             answer.map_err(|status| match status.code() {
-                Code::Unimplemented => anyhow!("it runs an older release or is being resynced"),
+                Code::Unimplemented => anyhow!("it is being resynced, or runs another release"),
                 Code::FailedPrecondition => anyhow!("{}", status.message()),
                 _ => anyhow!(words::refusal(&status)),
             })

@@ -28,8 +28,6 @@ pub struct LocalNode {
     pub config: Arc<Config>,
     pub live: Arc<Live>,
     pub handle: Handle,
-    /// The version of the replication protocol that this daemon speaks.
-    pub protocol: u32,
     /// The MAC address of this server's first network card. It is empty if there is none.
     pub mac_address: String,
     /// The number of drills that this node is conducting. A drill is a failover that `holdfast drill` causes as a test.

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
 use crate::node::local::LocalNode;
-use crate::node::peers::{PeerError, Peers};
+use crate::node::peers::Peers;
 
 const STORED_WITHIN: Duration = Duration::from_secs(2);
 const PEER_WITHIN: Duration = Duration::from_millis(2500);
@@ -219,17 +219,9 @@ impl Environment for Register {
     }
 
     async fn send(&self, peer: &str, orders: Orders) -> Result<Orders, String> {
-        match self
-            .peers
-            .client
-            .call(peer, PEER_WITHIN, |to| async {
-                OperatorClient::new(to).merge(orders).await
-            })
-            .await
-        {
-            Err(PeerError::Unsupported) if self.peers.lacks_register(peer) => Ok(Orders::default()),
-            answer => answer.map_err(|why| why.to_string()),
-        }
+        let request = |to| async { OperatorClient::new(to).merge(orders).await };
+        let answer = self.peers.client.call(peer, PEER_WITHIN, request).await;
+        answer.map_err(|why| why.to_string())
     }
 
     fn is_alone(&self) -> bool {

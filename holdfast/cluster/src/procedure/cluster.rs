@@ -110,14 +110,9 @@ pub(crate) fn files_agree(cx: &Context<'_>) -> Result<State> {
     let nodes = block_on(async {
         let daemon = cx.daemon().await?;
         let mut client = CoordinatorClient::new(daemon.channel()).max_decoding_message_size(DIFF_BYTES_MAX);
-        let call = async {
-            match client.diff(DiffRequest {}).await {
-                Err(status) if status.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(Vec::new())),
-                answer => answer.map(|answer| answer.map(|diff| diff.nodes)),
-            }
-        };
-        daemon.answer(DIFF_WITHIN, call).await
-    })?;
+        daemon.answer(DIFF_WITHIN, client.diff(DiffRequest {})).await
+    })?
+    .nodes;
     // `[recordings]` takes effect without a restart. Its defaults depend on the release, so equal files may seem to
     // differ there in the middle of an upgrade.
     let mut shared = nodes
@@ -266,7 +261,7 @@ pub struct Observed {
     pub is_active: bool,
     /// A number that changes with each start of the daemon. It is 0 if the node has reported none.
     pub instance: u64,
-    /// The daemon can restart on request. An older release cannot, and neither can a daemon outside systemd.
+    /// The daemon can restart on request. A daemon outside systemd cannot.
     is_automatic: bool,
 }
 
@@ -362,7 +357,7 @@ pub fn restart(cx: &Context<'_>, node: usize, in_place: bool) -> Result<()> {
     }
     if !observed.is_automatic {
         cx.say(&format!(
-            "{} runs an older release or no systemd service. With the new package installed, run this there now:\n  \
+            "{} has no systemd service. With the new package installed, run this there now:\n  \
              systemctl restart holdfast vip-agent",
             nodes.name(node)
         ));

@@ -15,10 +15,6 @@ use holdfast_health::status::procedures::Progress;
 use holdfast_system::safe_path::unless_missing;
 use rustix::fs::{FlockOperation, flock};
 
-/// Release 5a04c3b keeps this file next to the configuration during a migration. It lists the directories that are
-/// being migrated, one per line.
-pub const OLD_MIGRATION_MARKER: &str = "migrating";
-
 /// A request to the process that runs a procedure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {

@@ -76,7 +76,7 @@ impl<'a, J: Job> Live<'a, J> {
         }
     }
 
-    /// Adds an event to the cluster's history. Errors are ignored, because an older daemon refuses the request, and
+    /// Adds an event to the cluster's history. Errors are ignored, because the daemon may be down, and
     /// that must not fail the procedure.
     pub(crate) fn record_event(&self, command: FinishedCommand) {
         let request = RecordRequest {

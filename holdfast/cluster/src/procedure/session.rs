@@ -134,10 +134,9 @@ impl<'a> Session<'a> {
         Live::new(self.cx, &self.files, &self.watchdog, procedure, job)
     }
 
-    /// Returns the id for a new procedure, and whether the daemon can mark orders as that procedure's. The id is the
-    /// present time in milliseconds, raised above every earlier id that is known. The time alone must do while the
-    /// cluster cannot be asked, as during a setup.
-    pub fn identify(&self) -> (u64, bool) {
+    /// Returns the id for a new procedure. It is the present time in milliseconds, raised above every earlier id that is
+    /// known. The time alone must do while the cluster cannot be asked, as during a setup.
+    pub fn identify(&self) -> u64 {
         let status = self.cx.status().unwrap_or_default();
         let cluster = Cluster::of(&status);
         let ends = [
@@ -146,11 +145,9 @@ impl<'a> Session<'a> {
         ];
         let unfinished = self.files.progress().ok().flatten().map(|progress| progress.id);
         let earlier = ends.into_iter().flatten().map(|end| end.id).chain(unfinished);
-        let id = earlier.fold(Clock::read().now_unix_ms, |id, earlier| {
+        earlier.fold(Clock::read().now_unix_ms, |id, earlier| {
             id.max(earlier.saturating_add(1))
-        });
-        let marks_orders = cluster.asked().is_some_and(|node| node.status.marks_orders);
-        (id, marks_orders)
+        })
     }
 
     /// Undoes the procedure that an earlier command has left, if the daemon would undo it too, and drops a record whose
@@ -188,11 +185,8 @@ impl<'a> Session<'a> {
         mut found: Vec<String>,
     ) -> Result<Ended> {
         if procedure.id == 0 {
-            let (id, marks_orders) = self.identify();
-            // A new procedure whose steps have interrupted calls already completes the work of an earlier release. That
-            // release has given the orders, without an owner.
-            procedure.id = id;
-            procedure.marks_orders = marks_orders && !procedure.has_interrupted();
+            procedure.id = self.identify();
+            procedure.marks_orders = true;
         }
         let mut live = self.live(&procedure, job);
         // Check the guards of all steps first, so that the operator learns of every obstacle at once.

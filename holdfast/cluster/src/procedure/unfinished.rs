@@ -106,7 +106,7 @@ fn forget<J: Job>(cx: &Context<'_>, session: &Session<'_>, files: &Files) -> Res
         // record.
         id: progress
             .as_ref()
-            .map_or_else(|| session.identify().0, |progress| progress.id),
+            .map_or_else(|| session.identify(), |progress| progress.id),
         is_forgotten: true,
     };
     // Once the record is gone, nothing would show what it has left, such as a read-only mount, so this comes first. A failure is reported only

@@ -60,7 +60,7 @@ async fn answer<T>(limit: Duration, call: impl Future<Output = Result<Response<T
 
 fn explain(error: &PeerError) -> String {
     match error {
-        PeerError::Unsupported => format!("{error}; upgrade it, or wait for the resync"),
+        PeerError::Unsupported => format!("{error}; wait for the resync"),
         PeerError::Unreachable(_) | PeerError::Timeout(_) => format!("it cannot be reached ({error})"),
         PeerError::NotAMember | PeerError::Refused(_) => error.to_string(),
     }
@@ -103,13 +103,7 @@ impl NodeProgress {
     fn vote(&self) -> Vote {
         match &self.outcome.prepared {
             None if !self.outcome.absent_because.is_empty() => Vote::Absent,
-            Some(prepared) if self.outcome.error.is_empty() && prepared.refusal.is_empty() => {
-                if prepared.follows_decisions {
-                    Vote::Accepts
-                } else {
-                    Vote::AcceptsAsOlderRelease
-                }
-            }
+            Some(prepared) if self.outcome.error.is_empty() && prepared.refusal.is_empty() => Vote::Accepts,
             _ => Vote::Refuses,
         }
     }
@@ -123,14 +117,8 @@ impl NodeProgress {
             .last_status(&self.outcome.node)
             .is_some_and(|status| status.copy.is_some());
         let prepared = call!(&self.member, prepare(request.clone()), STEP_WITHIN).await;
-        // A node of an older release must not be skipped as absent, because it would not install the change later.
-        let is_older = peers
-            .state()
-            .peers
-            .get(&self.outcome.node)
-            .is_some_and(|heard| heard.status.configuration_id.is_none() && heard.status.copy.is_none());
         match prepared {
-            Err(why @ (PeerError::Unreachable(_) | PeerError::Timeout(_))) if !is_older => {
+            Err(why @ (PeerError::Unreachable(_) | PeerError::Timeout(_))) => {
                 self.outcome.absent_because = explain(&why);
             }
             Err(PeerError::Unsupported) if is_resyncing => self.outcome.absent_because = "it is being resynced".into(),
@@ -138,15 +126,10 @@ impl NodeProgress {
         }
     }
 
-    async fn commit(&mut self, transaction: Transaction) {
-        let committed = call!(&self.member, commit(transaction), STEP_WITHIN).await;
-        self.note(committed);
-    }
-
-    async fn abort(&mut self, transaction: Transaction, was_committing: bool) {
+    async fn abort(&self, transaction: Transaction) {
         if self.outcome.prepared.is_some() {
-            let aborted = call!(&self.member, abort(transaction), STEP_WITHIN).await;
-            self.outcome.may_have_changed = was_committing && aborted.is_err();
+            // If this fails, the node discards its staged file when the transaction expires.
+            let _ = call!(&self.member, abort(transaction), STEP_WITHIN).await;
         }
     }
 
@@ -184,7 +167,6 @@ async fn apply(
     } else {
         configuration::verdict(&votes)
     };
-    let commits = !dry_run && verdict == Verdict::CommitEach;
     let outcome = match verdict {
         Verdict::Abort => {
             for part in &mut parts {
@@ -202,15 +184,11 @@ async fn apply(
         )
         .await
         .map(|()| true),
-        Verdict::CommitEach => {
-            join_all(parts.iter_mut().map(|part| part.commit(transaction))).await;
-            Ok(parts.iter().all(|part| part.outcome.error.is_empty()))
-        }
     };
     if outcome == Ok(true) {
         join_all(parts.iter_mut().map(|part| part.activate(transaction))).await;
     } else {
-        join_all(parts.iter_mut().map(|part| part.abort(transaction, commits))).await;
+        join_all(parts.iter().map(|part| part.abort(transaction))).await;
     }
     Ok(ApplyAnswer {
         committed: outcome.map_err(|error| Status::unavailable(error.to_string()))?,

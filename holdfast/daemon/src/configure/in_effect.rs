@@ -78,14 +78,8 @@ impl InEffect {
             });
         }
         // Changed units take effect without a restart only if an agent reloads them. That rules out a daemon that
-        // started without a VIP and units, which does not wait for an agent, and an older agent, which cannot reload.
-        let has_old_agent = self
-            .agent
-            .state()
-            .report
-            .as_ref()
-            .is_some_and(|agent| agent.units_config.is_none());
-        let reloads_units = self.local.needs_agent() && !has_old_agent;
+        // started without a VIP and units, which does not wait for an agent.
+        let reloads_units = self.local.needs_agent();
         let own = format!("cluster.nodes.{}.", self.local.node().name);
         for change in &mut pending {
             change.needs_restart = match settings::section(&change.key) {

@@ -49,8 +49,6 @@ pub(crate) struct ParticipantService {
 
 struct OpenTransaction {
     id: u64,
-    /// The coordinator has sent `Commit`, as it does when a node runs an older release.
-    is_committed: bool,
     /// `None` if the file stays as it is.
     replacement: Option<Replacement>,
 }
@@ -168,7 +166,6 @@ impl ParticipantService {
             let replacement = (text != present).then(|| Replacement::prepare(file, original, &text));
             *open = Some(OpenTransaction {
                 id: request.transaction,
-                is_committed: false,
                 replacement: replacement
                     .transpose()
                     .map_err(|error| self.file_error("write a copy of", &error))?,
@@ -215,16 +212,9 @@ impl ParticipantService {
         }
     }
 
-    fn take(&self, id: u64) -> Option<OpenTransaction> {
-        self.open().take_if(|open| open.id == id)
-    }
-
-    /// Ends a transaction and returns the path of the backup. A file that was staged but not committed is discarded.
-    fn finish(&self, id: u64) -> Result<String, Status> {
-        let replacement = self.take(id).and_then(|open| open.replacement);
-        let backup = replacement.map(Replacement::finish).transpose();
-        let backup = backup.map_err(|error| self.file_error("keep the backup of", &error))?;
-        Ok(backup.flatten().map(escape::path).unwrap_or_default())
+    /// Ends a transaction, and deletes the file that it has staged.
+    fn discard(&self, id: u64) {
+        self.open().take_if(|open| open.id == id);
     }
 
     /// Reads the file again, and puts its classes into effect. After a failure, they stay pending, which status
@@ -275,32 +265,9 @@ impl Participant for ParticipantService {
             let (this, id) = (this.clone(), request.get_ref().transaction);
             tokio::spawn(async move {
                 tokio::time::sleep(EXPIRES_AFTER).await;
-                if let Err(status) = this.blocking(move |this| this.finish(id)).await {
-                    tracing::warn!(
-                        error = status.message(),
-                        "cannot end an interrupted `holdfast config apply`"
-                    );
-                }
+                let _ = blocking(move || this.discard(id)).await;
             });
             Ok(prepared)
-        })
-        .await
-    }
-
-    async fn commit(&self, request: Request<Transaction>) -> Result<Response<Done>, Status> {
-        admit(&self.local.live, &request)?;
-        self.blocking(move |this| {
-            let mut open = this.open();
-            let open = open.as_mut().filter(|open| open.id == request.get_ref().id);
-            let open = open.ok_or_else(|| Status::aborted("the change has expired, or the daemon was restarted"))?;
-            if let Some(replacement) = &mut open.replacement {
-                replacement
-                    .commit()
-                    .map_err(|error| this.file_error("replace", &error))?;
-                tracing::info!("`holdfast config apply` replaced the configuration file");
-            }
-            open.is_committed = true;
-            Ok(Done {})
         })
         .await
     }
@@ -308,33 +275,15 @@ impl Participant for ParticipantService {
     async fn abort(&self, request: Request<Transaction>) -> Result<Response<Done>, Status> {
         admit(&self.local.live, &request)?;
         self.blocking(move |this| {
-            let open = this.take(request.get_ref().id);
-            let open = open.ok_or_else(|| Status::not_found("the change has expired, or the daemon was restarted"))?;
-            let restored = open.replacement.map_or(Ok(()), Replacement::roll_back);
-            restored
-                .map(|()| Done {})
-                .map_err(|error| this.file_error("restore", &error))
+            this.discard(request.get_ref().id);
+            Ok(Done {})
         })
         .await
     }
 
     async fn activate(&self, request: Request<Transaction>) -> Result<Response<Activated>, Status> {
         admit(&self.local.live, &request)?;
-        let id = request.get_ref().id;
-        let is_committed = self
-            .open()
-            .as_ref()
-            .is_some_and(|open| open.id == id && open.is_committed);
-        if is_committed {
-            holdfast_replicator::register::configuration::supersede(&*self.register);
-        }
-        let backup = match is_committed {
-            true => self
-                .blocking(move |this| this.finish(id))
-                .await
-                .map(Response::into_inner),
-            false => Ok(self.install_now(id).await?),
-        };
+        let backup = self.install_now(request.get_ref().id).await?;
         let reloaded = self.reload().await;
         let described = self.blocking(|this| {
             this.adopt_classes();
@@ -343,7 +292,7 @@ impl Participant for ParticipantService {
         let described = described.await?.into_inner();
         let waits_for_agent = described.pending.iter().any(|change| !change.needs_restart);
         Ok(Response::new(Activated {
-            backup: backup?,
+            backup,
             problem: reloaded.err().filter(|_| waits_for_agent).unwrap_or(described.error),
             pending: described.pending,
         }))

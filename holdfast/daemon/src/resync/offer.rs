@@ -113,15 +113,7 @@ impl Offers {
         let mut request = self.local.handle.as_source(|own| offer_request(own, &given_up))?;
         // A source sees no need to resync a node that keeps up with the log, unless that node says that it has begun.
         request.begun = is_repair;
-        let (_, begun) = begin(
-            &self.peers.client,
-            &self.local.config,
-            peer,
-            self.local.protocol,
-            request,
-            ANSWER_WITHIN,
-        )
-        .await?;
+        let (_, begun) = begin(&self.peers.client, &self.local.config, peer, request, ANSWER_WITHIN).await?;
         let offer = self
             .peers
             .last_status(&self.local.name_of(peer.0))

@@ -18,6 +18,7 @@ use holdfast_proto::control::{ClusterStatusRequest, NodeStatusRequest};
 use holdfast_proto::copy::copy_client::CopyClient;
 use holdfast_proto::copy::{BeginRequest, Begun, BlocksAnswer, Piece};
 use holdfast_replicator::resync::{Action, Event, Failure, OldState, Progress, Receiver, RepairWatch, ResyncError};
+use holdfast_replicator::runtime::net::PROTOCOL;
 use holdfast_replicator::runtime::resync;
 use holdfast_replicator::runtime::resync_progress::{Shown, show_kept_state};
 use holdfast_replicator::{NodeId, Options};
@@ -194,7 +195,7 @@ fn resync(
             tokio::select! {
                 biased;
                 () = stop.requested() => None,
-                answer = connection.perform(action, peers, &current.config, options.protocol) => Some(answer),
+                answer = connection.perform(action, peers, &current.config) => Some(answer),
             }
         });
         let Some(answer) = answer else {
@@ -271,18 +272,12 @@ struct Connection {
 }
 
 impl Connection {
-    async fn perform(
-        &mut self,
-        action: Action,
-        peers: &Client,
-        config: &Config,
-        protocol: u32,
-    ) -> Result<Event, ResyncError> {
+    async fn perform(&mut self, action: Action, peers: &Client, config: &Config) -> Result<Event, ResyncError> {
         const BEGUN: &str = "the receiver begins a pass before it asks for anything";
         Ok(match action {
             Action::Begin(peer, request) => {
                 *self = Self::default();
-                let (client, begun) = begin(peers, config, peer, protocol, request, ANSWER_WITHIN).await?;
+                let (client, begun) = begin(peers, config, peer, request, ANSWER_WITHIN).await?;
                 self.client = Some(client);
                 Event::Begun(begun)
             }
@@ -325,7 +320,6 @@ pub(super) async fn begin(
     peers: &Client,
     config: &Config,
     peer: NodeId,
-    protocol: u32,
     request: BeginRequest,
     within: Duration,
 ) -> Result<(CopyClient<Channel>, Begun), ResyncError> {
@@ -333,7 +327,7 @@ pub(super) async fn begin(
     let mut client = CopyClient::new(channel.map_err(|error| ResyncError::Reported(format!("{error:#}")))?);
     let request = BeginRequest {
         node: config.cluster.nodes[config.this].name.clone(),
-        protocol,
+        protocol: PROTOCOL,
         version: env!("CARGO_PKG_VERSION").into(),
         ..request
     };

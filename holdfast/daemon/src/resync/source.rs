@@ -14,7 +14,6 @@ use holdfast_proto::copy::{
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::BlockId;
 use holdfast_replicator::resync::{self, BlockAnswers, BlockStep, Pace, PieceAnswers, Session};
-use holdfast_replicator::runtime::net::{Speaker, agreed};
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::meta::rocks::Rocks;
@@ -146,18 +145,7 @@ impl Copy for ResyncService {
         let local = &self.local;
         let receiver = NodeId(calling_peer_id(local, &request, Some(&request.get_ref().node))?);
         let request = request.into_inner();
-        let own = Speaker {
-            node: &local.node().name,
-            protocol: local.protocol,
-            version: env!("CARGO_PKG_VERSION"),
-        };
-        let theirs = Speaker {
-            node: &request.node,
-            // Early builds of protocol 2 do not send the protocol number.
-            protocol: if request.protocol == 0 { 2 } else { request.protocol },
-            version: &request.version,
-        };
-        agreed(own, theirs).map_err(refused)?;
+        holdfast_config::version::check(&request.node, &request.version).map_err(refused)?;
         self.repairer
             .peers
             .membership()

@@ -278,7 +278,7 @@ pub(crate) async fn load_image(
     })
 }
 
-/// Returns the digest by which `source` has pulled the image. An older release begins the archive instead.
+/// Returns the digest by which `source` has pulled the image.
 async fn digest_on(peers: &Peers, source: &str, request: ImageRequest) -> Result<Option<String>> {
     let request = ImageRequest {
         only_digest: true,

@@ -59,8 +59,7 @@ impl Why {
             }
             None => {
                 let status = block_on(async { Daemon::connect(socket).await?.cluster().await })?;
-                let why = "the leader runs an older release, or every node that answers has halted or is being resynced; \
-                           see `holdfast status`";
+                let why = "every node that answers has halted or is being resynced; see `holdfast status`";
                 (None, Explanation::of(&Cluster::of(&status)).context(why)?)
             }
         };

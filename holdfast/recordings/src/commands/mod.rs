@@ -227,8 +227,6 @@ async fn with_questions(command: impl FnOnce() -> anyhow::Result<()> + Send + 's
 struct Active {
     daemon: Daemon,
     mount: PathBuf,
-    /// False if the daemon is of an older release, for which an id in a purge selects a whole recording.
-    purges_by_content: bool,
 }
 
 impl Active {
@@ -236,6 +234,7 @@ impl Active {
         let daemon = Daemon::connect(target.resolve()?).await?;
         let mut client = daemon.client();
         let status = (daemon.answer(ANSWER_WITHIN, client.get_node_status(NodeStatusRequest::default()))).await?;
+        holdfast_config::version::check(&status.name, &status.version)?;
         if status.role() != Role::Active {
             let advice = match status.leader.as_str() {
                 leader if leader.is_empty() || leader == status.name => "see `holdfast status`".to_owned(),
@@ -250,7 +249,6 @@ impl Active {
         Ok(Self {
             daemon,
             mount: status.mount_path.into(),
-            purges_by_content: status.recordings.is_none_or(|recordings| recordings.purges_by_content),
         })
     }
 
@@ -449,12 +447,6 @@ async fn reindex(active: &Active, new_archive: bool) -> Result<bool> {
 
 async fn purge(active: &Active, request: PurgeRequest) -> Result<bool> {
     let yes = !request.dry_run;
-    if request.id.is_some() && !active.purges_by_content {
-        return Err(Error::Argument {
-            text: "--id".to_owned(),
-            right: "the daemon is of an older release, which would remove other contents too; upgrade and restart it",
-        });
-    }
     let mut items = active
         .daemon
         .answer(ANSWER_WITHIN, active.client().purge(request))

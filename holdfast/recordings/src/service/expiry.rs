@@ -15,7 +15,7 @@ use crate::archiver::twice;
 use crate::policy::{self, Deadline, Permit, Timekeeper};
 use crate::purge::{Outcome, Purge, Stuck, Survey};
 use crate::session::Session;
-use crate::{Error, Volume as _, deletions};
+use crate::{Error, deletions};
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use holdfast_health::status::words;
@@ -33,9 +33,6 @@ const RETRY_MS_MAX: u64 = 300_000;
 const BATCH: usize = 5000;
 /// Expiry pauses while a peer's wall clock differs from this node's by more than this.
 const CLOCK_SKEW_MS_MAX: u64 = 60_000;
-/// The key of a record in the replicated metadata. The record exists once all nodes have been seen with a release that
-/// knows legal holds.
-const HOLDS_KNOWN: Bytes = Bytes::from_static(b"mrec/holds-known");
 
 /// The parts of the daemon that expiry and legal holds consult: the configuration, the peers' status, whether a restore
 /// is running, and the confirmed deletion rules.
@@ -55,30 +52,6 @@ impl RetentionInputs {
             let is_skewed =
                 heard.status.unix_ms > 0 && heard.unix_ms.abs_diff(heard.status.unix_ms) > CLOCK_SKEW_MS_MAX;
             ensure!(!is_skewed, "the clock of {peer} differs from the active node's");
-        }
-        Ok(())
-    }
-
-    /// Fails unless all peers run a release that knows legal holds. A peer that is down or is being resynced passes if
-    /// all nodes have once been seen with such a release.
-    pub(super) fn ensure_holds_are_known(&self, session: &Session) -> Result<()> {
-        let is_recorded = session.get(&HOLDS_KNOWN)?.is_some();
-        for peer in self
-            .peers
-            .client
-            .names()
-            .iter()
-            .filter(|peer| !self.live.current().is_removed(peer))
-        {
-            // The status of a node that is being resynced has no orders, and does not tell what its release knows.
-            let status = self.peers.last_status(peer).filter(|status| status.orders.is_some());
-            ensure!(
-                status.map_or(is_recorded, |status| status.knows_legal_holds),
-                "{peer} may run an older release, which would ignore a hold. Upgrade and start it, or remove it. Nothing was changed"
-            );
-        }
-        if !is_recorded {
-            session.commit(None, vec![(HOLDS_KNOWN, Some(Bytes::new()))])?;
         }
         Ok(())
     }
@@ -142,10 +115,6 @@ pub(super) async fn run(session: &Session, inputs: &RetentionInputs) {
             continue;
         }
         inputs.confirmed.follow_file();
-        if session.settings().archive.is_some() {
-            // The result is not needed now. The call stores `HOLDS_KNOWN` for later, when a node may be down.
-            let _ = inputs.ensure_holds_are_known(session);
-        }
         match expirer.permit() {
             // A round runs when it is due, and at once if the policy deletes more than that of the last round.
             Ok(Some((policy, until))) if session.boottime_ms() >= due_ms || !policy::covers(&last_policy, &policy) => {

@@ -59,11 +59,11 @@ impl Retention for RetentionService {
     type TakeOverStream = Answers<TakenOver>;
 
     async fn hold(&self, request: Request<HoldRequest>) -> Result<Response<Answers<Item>>, Status> {
-        let inputs = self.admit(&request)?;
+        self.admit(&request)?;
         let tally = Tally::new(&request, if request.get_ref().release { "released" } else { "held" });
         let request = request.into_inner();
         self.0.answer(move |session, sender| async move {
-            let result = hold(&session, &inputs, &request, &sender, &tally).await;
+            let result = hold(&session, &request, &sender, &tally).await;
             tally.finish(result)
         })
     }
@@ -151,21 +151,12 @@ async fn take_over(session: &Session, dry_run: bool, tally: &Tally) -> Result<St
 }
 
 /// Sets or releases the legal hold on the recordings at the request's paths, and sends an item for each.
-async fn hold(
-    session: &Session,
-    inputs: &RetentionInputs,
-    request: &HoldRequest,
-    sender: &mpsc::Sender<Item>,
-    tally: &Tally,
-) -> Result<()> {
+async fn hold(session: &Session, request: &HoldRequest, sender: &mpsc::Sender<Item>, tally: &Tally) -> Result<()> {
     let reason = as_reason(&request.reason);
     ensure!(
         (1..=REASON_BYTES_MAX).contains(&reason.len()),
         "--reason: expected 1 to {REASON_BYTES_MAX} bytes of text"
     );
-    // Check all preconditions before the first change. A node with an older release would ignore a hold once it becomes
-    // active.
-    inputs.ensure_holds_are_known(session)?;
     let archive = attach_as_owner(session)
         .await
         .context("a hold is kept in the archive, so nothing was changed")?;

@@ -18,7 +18,6 @@ use crate::{import, timers};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_cluster::procedure::Ended;
-use holdfast_cluster::procedure::files::OLD_MIGRATION_MARKER;
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::old_data::aside;
 use holdfast_cluster::server::{mounts, shell_line};
@@ -354,9 +353,7 @@ impl Migrate {
         // With `--service`, even a single directory is bound, because the service's package updates need that
         // directory on a standby too. The exception is a migration that an earlier release has begun or done: it keeps
         // its mount point.
-        let is_begun = config.mount.path == all[0]
-            || config.file.with_file_name(OLD_MIGRATION_MARKER).exists()
-            || import::is_unfinished(&config.mount.path);
+        let is_begun = config.mount.path == all[0] || import::is_unfinished(&config.mount.path);
         let binds_for_service = !self.pbx.service.is_empty() && !is_begun;
         if has_directories || all.len() > 1 || binds_for_service {
             Ok(Data::Bound(all))

@@ -83,27 +83,23 @@ impl Data {
         )
     }
 
-    /// Reads the facts that decide where a migration begins. The directories are set aside in their order after all
-    /// final passes, so the state of the first one stands for all of them.
-    pub(crate) fn facts(&self, config: &Config, is_begun: bool) -> Facts {
+    /// Reads the facts that decide where a migration begins. The first directory stands for all of them.
+    pub(crate) fn facts(&self, config: &Config) -> Facts {
         let first = &self.directories()[0];
         let (has_old_data, is_mount) = match self {
             Self::Mounted(_) => (is_occupied(first), config.mount.path == *first),
             Self::Bound(all) => {
                 let bound = binds(&config.units);
                 let is_mount = all.iter().all(|directory| bound.contains(directory));
-                // At the path of a bound or set-aside directory there is a new local one, which is not the old data.
-                let is_replaced = bound.contains(first) || (is_begun && aside(first).exists());
+                // At the path of a bound directory there is a new local one, which is not the old data.
                 (
-                    !is_replaced && !is_linked(first, &config.mount.path) && first.is_dir(),
+                    !bound.contains(first) && !is_linked(first, &config.mount.path) && first.is_dir(),
                     is_mount,
                 )
             }
         };
         Facts {
             has_old_data,
-            is_set_aside: aside(first).exists(),
-            is_begun,
             has_units: !config.units.is_empty(),
             is_mount,
         }

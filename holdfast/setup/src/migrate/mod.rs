@@ -2,8 +2,7 @@
 //!
 //! A migration imports the PBX's directory and then *sets it aside* by renaming it. The *cut-over* is the part that
 //! begins with the stop of the PBX. [`Facts::stage`] decides where a migration begins if no procedure has a record of
-//! it, which includes one that release 0.2.0 has left unfinished. Nothing is imported once the old directory has been
-//! set aside, or into a cluster that has units.
+//! it. Nothing is imported once the old directory has been set aside, or into a cluster that has units.
 
 mod data;
 pub(crate) mod left_behind;
@@ -21,10 +20,6 @@ pub use named_files::{Common, Need, is_shared};
 pub struct Facts {
     /// The directory holds something other than Holdfast's mount.
     pub has_old_data: bool,
-    /// The renamed old directory exists.
-    pub is_set_aside: bool,
-    /// A cut-over of this directory was confirmed on this node and has not finished.
-    pub is_begun: bool,
     /// The configuration has units, so the cluster runs a PBX.
     pub has_units: bool,
     /// This node's configuration has the directory as the mount path, a link or a bind.
@@ -36,10 +31,6 @@ pub struct Facts {
 pub enum Stage {
     /// The old directory is still the valid copy, and must be imported.
     Import,
-    /// The old directory has been set aside, but the cluster lacks the new configuration.
-    Configure,
-    /// The cluster has the new configuration, but the cut-over has not finished.
-    Start,
     Finished,
 }
 
@@ -57,23 +48,12 @@ impl Facts {
                 has_old_data: true,
                 ..
             } => Err("the cluster has units already. Use `holdfast migrate --add` to add a directory"),
-            Self {
-                has_units: true,
-                is_begun: true,
-                ..
-            } => Ok(Stage::Start),
             Self { has_units: true, .. } => Ok(Stage::Finished),
             Self {
                 has_old_data: true,
                 is_mount: false,
                 ..
             } => Ok(Stage::Import),
-            Self {
-                has_old_data: false,
-                is_set_aside: true,
-                is_begun: true,
-                ..
-            } => Ok(Stage::Configure),
             Self { is_mount: true, .. } => {
                 Err("it is the cluster's mount path. Finish a migration on the node where it began")
             }
@@ -87,20 +67,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interruption_after_any_change_resumes_at_the_right_stage() {
+    fn only_old_data_is_imported_and_only_into_a_cluster_without_units() {
         let mut facts = Facts::default();
         let mut after = |change: fn(&mut Facts)| {
             change(&mut facts);
             facts.stage().ok()
         };
         assert_eq!(after(|facts| facts.has_old_data = true), Some(Stage::Import));
-        assert_eq!(after(|facts| facts.is_begun = true), Some(Stage::Import));
         // The volume is not mounted after a reboot.
         assert_eq!(after(|facts| facts.has_old_data = false), None);
-        assert_eq!(after(|facts| facts.is_set_aside = true), Some(Stage::Configure));
-        assert_eq!(after(|facts| facts.is_mount = true), Some(Stage::Configure));
-        assert_eq!(after(|facts| facts.has_units = true), Some(Stage::Start));
-        assert_eq!(after(|facts| facts.is_begun = false), Some(Stage::Finished));
+        assert_eq!(after(|facts| facts.is_mount = true), None);
+        assert_eq!(after(|facts| facts.has_units = true), Some(Stage::Finished));
         assert_eq!(after(|facts| facts.has_old_data = true), None);
     }
 }

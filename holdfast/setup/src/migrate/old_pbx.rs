@@ -169,8 +169,6 @@ pub(crate) struct OldPbx {
     /// Those of `programs` that were gone when the undo began. The return of any of them shows that the PBX has
     /// started.
     awaited: BTreeSet<String>,
-    /// An earlier release has stopped the PBX, so every part counts as having run.
-    has_been_stopped: bool,
     /// A stop may have been cut short, and Docker may still be carrying it out.
     may_be_stopping: bool,
     /// The kernel's id of the boot in which the PBX was examined.
@@ -188,13 +186,11 @@ impl OldPbx {
         units: &[Unit],
         directories: &[PathBuf],
         (stop, start): (Option<&str>, Option<&str>),
-        has_been_stopped: bool,
     ) -> Result<Self> {
         let mut this = Self {
             stop: stop.map_or_else(|| stop_commands(units), |line| Ok(vec![shell(line)?]))?,
             start: start.map(shell).transpose()?,
             is_custom: stop.is_some(),
-            has_been_stopped,
             ..Self::default()
         };
         this.examine(units, directories)?;
@@ -208,8 +204,7 @@ impl OldPbx {
             stop: self.stop.clone(),
             start: self.start.clone(),
             is_custom: self.is_custom,
-            has_been_stopped: self.has_been_stopped,
-            may_be_stopping: !self.has_been_stopped,
+            may_be_stopping: true,
             boot: boot_id()?,
             docker: vec!["docker".to_owned()],
             ..Self::default()
@@ -218,10 +213,10 @@ impl OldPbx {
         for unit in units {
             match &unit.control {
                 UnitControl::Systemd { unit } => {
-                    self.add_service(unit, self.has_been_stopped)?;
+                    self.add_service(unit)?;
                     own.extend(properties(unit, "Id,ConsistsOf")?);
                 }
-                UnitControl::Compose(compose) => self.add_project(unit, compose, self.has_been_stopped)?,
+                UnitControl::Compose(compose) => self.add_project(unit, compose)?,
                 _ => {}
             }
         }
@@ -243,7 +238,7 @@ impl OldPbx {
                     // The service's name comes from the process's cgroup. If this machine is a container, that may be a
                     // service of its host, so ask systemd whether it runs here.
                     (None, Some(service)) if systemctl::run(&["is-active", "--", service]).is_ok() => {
-                        self.add_service(service, false)?;
+                        self.add_service(service)?;
                     }
                     (None, _) => {}
                 }
@@ -291,7 +286,7 @@ impl OldPbx {
     }
 
     /// Adds a service, the sockets and timers that trigger it, and the services that stop with it.
-    fn add_service(&mut self, unit: &str, has_been_stopped: bool) -> Result<()> {
+    fn add_service(&mut self, unit: &str) -> Result<()> {
         // systemd stops the services that are a part of a unit or require it.
         let related = properties(unit, "Id,ConsistsOf,BoundBy,RequiredBy")?;
         let related = related.into_iter().filter(|name| name.ends_with(".service"));
@@ -306,7 +301,7 @@ impl OldPbx {
             let state = properties(&name, "ActiveState,UnitFileState")?;
             let has = |wanted: &[&str]| state.iter().any(|value| wanted.contains(&value.as_str()));
             let runs = has(&["active", "reloading", "refreshing"]);
-            let counts_as_running = name == unit && (has_been_stopped || has(&["activating"]));
+            let counts_as_running = name == unit && has(&["activating"]);
             if runs || counts_as_running {
                 self.active.push(name.clone());
             }
@@ -320,15 +315,12 @@ impl OldPbx {
 
     /// Adds a Compose project with its containers and images. For a critical unit, it fails if an image's tag has moved
     /// since the container was started.
-    fn add_project(&mut self, unit: &Unit, compose: &Compose, has_been_stopped: bool) -> Result<()> {
+    fn add_project(&mut self, unit: &Unit, compose: &Compose) -> Result<()> {
         let mut project = Project {
             compose: compose_command(compose)?,
             services: Vec::new(),
         };
-        project.services = match has_been_stopped {
-            true => words_of(&command(&project.compose, ["config", "--services"]))?,
-            false => project.running()?,
-        };
+        project.services = project.running()?;
         self.docker = with_engine(compose, &["docker"]);
         let ids = words_of(&command(&project.compose, ["ps", "--quiet"]))?;
         if !ids.is_empty() {

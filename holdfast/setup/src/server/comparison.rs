@@ -105,8 +105,7 @@ pub(crate) fn compare_image(image: &Image, units: &[Unit], source: &str) -> Opti
     };
     let name = &image.name;
     let problem = match describe_image(&image.unit, compose, name) {
-        // An older release sends only the layers.
-        Ok(own) if own == *image || (image.content.is_empty() && own.layers == image.layers) => return None,
+        Ok(own) if own == *image => return None,
         Ok(_) => format!("its image {name} differs from that of {source}"),
         Err(error) => format!("it lacks the image {name} ({error:#})"),
     };

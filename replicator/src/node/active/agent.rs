@@ -67,7 +67,10 @@ impl AgentFacts {
             cannot_mount: !can_mount,
             ends_hold: report.ends_hold,
             units_stop_ms: report.units_config.as_ref().map_or(0, |units| units.stop_timeout_ms),
-            findings: Findings::from_bits(report.findings()),
+            // An agent that is too old to report findings must not count as healthy.
+            findings: report
+                .findings
+                .map_or(Findings::NONE.with(Finding::NotAble), Findings::from_bits),
             calls: report.calls.as_ref().and_then(|calls| calls.count),
             ..Self::default()
         }

@@ -11,7 +11,6 @@ use crate::node::status::view::Failover;
 use crate::node::{Node, SwitchoverError};
 use crate::raft::core::Core;
 use crate::raft::memory_log::OldEntries;
-use crate::raft::released;
 use crate::write::epoch::RoleEpoch;
 use holdfast_health::placement::{self, Claim, Reason};
 use holdfast_storage::apply::Committed;
@@ -112,16 +111,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let outage = self.core.handover_outage();
         let (began_ms, detected_ms) = outage.unwrap_or((self.previous_leader_heard_ms, self.core.campaign_ms));
 
-        // Find out whether a fault has brought the role here. `place` takes that into account before the next move. An
-        // older release sends only a sentence instead of its facts.
+        // Find out whether a fault has brought the role here. `place` takes that into account before the next move.
         let is_chosen = start_facts.as_ref().is_some_and(is_chosen_by_previous_leader);
         let handover = given_by.map(|(_, handover)| handover).filter(|_| is_chosen);
         let handover_facts =
             handover.and_then(|handover| serde_json::from_str::<placement::Facts>(&handover.facts).ok());
         let cause = match handover_facts.as_ref().map(|facts| placement::place(facts).reason) {
             Some(Reason::Fault(finding)) => Some(finding),
-            Some(_) => None,
-            None => handover.and_then(|handover| released::cause(&handover.reason)),
+            _ => None,
         };
         self.moves.came_for = cause.map(|finding| (finding, now_ms));
 

@@ -10,33 +10,20 @@ use holdfast_storage::meta::Meta;
 use holdfast_storage::types::LogIndex;
 use std::sync::atomic::Ordering;
 
-/// The feature level from which a release reads a log with bypass entries.
-const LOG_BYPASS_LEVEL: u64 = 2;
 /// A peer that lacks more of this node's log than this is catching up. This bounds the copies retained for it.
 const BEHIND_MAX: u64 = 64 << 20;
 
 impl<D: Disk, M: Meta> Node<D, M> {
-    /// Records whether a peer's release can read a log with bypass entries.
-    pub(in crate::node) fn note_features(&mut self, peer: NodeId, features: u64) {
-        if features >= LOG_BYPASS_LEVEL {
-            self.upgraded.insert(peer);
-        } else {
-            self.upgraded.remove(&peer);
-        }
-    }
-
     /// Allows or forbids the bypass, and tells the store for which entries it must retain copies of bypassed blocks.
     ///
     /// All data goes through the log in these cases:
     ///
     /// - A peer is away or catching up. Bypassed blocks would have to be copied for it at a checkpoint.
-    /// - A node is not upgraded yet. This leaves a way back to the older release.
     /// - The disk is nearly full. Uncommitted data must not take the space that applying needs.
     pub(in crate::node) fn update_log_bypass(&mut self) {
         let is_near =
             |last: LogIndex| last.next() >= self.shared.log.first_index() && self.core.bytes_after(last) <= BEHIND_MAX;
-        let is_ready =
-            |peer: NodeId| self.upgraded.contains(&peer) && self.core.reported_end(peer.0).is_some_and(is_near);
+        let is_ready = |peer: NodeId| self.core.reported_end(peer.0).is_some_and(is_near);
         let may_bypass_log = self.config.peers().all(is_ready)
             && self.core.left_behind().is_empty()
             && self.room >= self.shared.log_bytes

@@ -7,7 +7,6 @@
 //! *ancestry* lists the ranges of log entries, called spans, that each term has committed.
 
 use super::span;
-use holdfast_proto::control::NodeStatus;
 use holdfast_proto::history::Stage;
 use holdfast_proto::relation::Summary;
 use holdfast_proto::stream::NodeState;
@@ -18,7 +17,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Relation {
-    /// The peer has never shown an ancestry that could be compared, for example because it runs an older release.
+    /// The peer has never shown an ancestry that could be compared.
     #[default]
     Unknown,
     /// The peer has no file system.
@@ -105,7 +104,7 @@ pub(crate) struct Report {
     pub(crate) stage: Stage,
     pub(crate) is_alone: bool,
     pub(crate) leader: u64,
-    /// The sender's newest committed entries. An older release reports one span or none.
+    /// The sender's newest committed entries.
     pub(crate) ancestry: Ancestry,
     /// The fingerprints of the stores that the sender has proven to be forked from its own.
     pub(crate) forked: Vec<u64>,
@@ -137,18 +136,6 @@ impl Report {
             leader: state.leader,
             ancestry: Ancestry(state.tip.iter().map(span::decode).collect()),
             forked: Vec::from_iter(state.has_forked.then_some(state.receiver_store)),
-        }
-    }
-
-    /// Reads the status of an older release, which has no summary.
-    pub(crate) fn of_status(id: u64, status: &NodeStatus, leader: u64) -> Self {
-        Self {
-            id,
-            history: status.history,
-            is_empty: status.history == 0 && status.sequenced == 0,
-            is_alone: status.alone,
-            leader,
-            ..Self::default()
         }
     }
 }

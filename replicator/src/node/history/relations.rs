@@ -31,7 +31,7 @@ pub(crate) struct PeerRecord {
 pub(super) struct Heard {
     /// True if its side holds the lease.
     pub(super) serves: bool,
-    /// Its newest committed entries. It is empty for an older release.
+    /// Its newest committed entries.
     pub(super) ancestry: Ancestry,
     /// See `Service::separated_ms`.
     pub(super) separated_ms: u64,

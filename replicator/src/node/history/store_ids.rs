@@ -232,7 +232,7 @@ impl StoreIds {
         !self.is_strange(peer) && self.is_saved(peer)
     }
 
-    /// Makes the store that a peer has shown the known one, if it has this fingerprint. An older release reports 0.
+    /// Makes the store that a peer has shown the known one, if it has this fingerprint.
     /// Returns true if that is a change.
     ///
     /// The known store belonged to data that is gone, so the log index of the third node's resync means nothing either.

@@ -87,8 +87,7 @@ impl<O: OldEntries> Core<O> {
         })
     }
 
-    /// Returns what the third node reports about the peer `id`. Returns `None` if the third node is not present or runs
-    /// an older release.
+    /// Returns what the third node reports about the peer `id`. Returns `None` if the third node is not present.
     pub(crate) fn relayed(&self, id: u64) -> Option<Third> {
         state_if_present(self.peer(self.third(id)?)?, self.now_ms)?.third
     }
@@ -127,8 +126,7 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns true if both peers are heard, and their disks and data have no known fault.
     pub(crate) fn are_peers_healthy(&self, now_ms: u64) -> bool {
-        let is_healthy =
-            |peer| state_if_present(peer, now_ms).is_some_and(|state| released::has_healthy_replica(&state));
+        let is_healthy = |peer| state_if_present(peer, now_ms).is_some_and(|state| state.healthy_replica);
         self.peers.values().all(is_healthy)
     }
 

@@ -5,8 +5,6 @@
 //! remember it until its VIP must have expired, and every vote states whether the voter remembers one. The two nodes of
 //! an election include one of the two nodes of each earlier lease. If neither remembers an ungated lease, there is
 //! none.
-//!
-//! An older release sets neither flag, so its leases count as ungated and its votes as remembering one.
 
 use super::Core;
 use crate::raft::lease::Lease;

@@ -2,7 +2,7 @@
 
 use super::reach::{Reach, Reachable};
 use super::tls::Tls;
-use super::{Local, PROTOCOL, Remote, frames, greeting as rules};
+use super::{Local, Remote, frames, greeting as rules};
 use crate::node::lineage::Lineage;
 use bytes::Bytes;
 use holdfast_proto::stream::Frame;
@@ -40,7 +40,6 @@ fn reach() -> Reachable {
 fn local() -> Local {
     let remote = |name: &str, id| Remote { name: name.into(), id };
     Local {
-        protocol: PROTOCOL,
         cluster_id: "3f0d".into(),
         node: "n1".into(),
         id: 1,

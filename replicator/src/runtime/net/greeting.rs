@@ -10,6 +10,7 @@ use super::retired::retirement;
 use super::{Local, PROTOCOL};
 use crate::node::lineage::Introduction;
 use crate::register::keys::KeyState;
+use holdfast_config::version::TooOld;
 use holdfast_proto::history::Stage;
 use holdfast_proto::stream::{Frame, Hello, Refused, frame::Body};
 use holdfast_system::clock::boottime_ms;
@@ -18,6 +19,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+/// The feature level of this release. A new kind of message or log entry raises it.
+const FEATURES: u64 = 3;
+/// The lowest feature level of a peer, which is that of release 0.5.0.
+const FEATURES_MIN: u64 = 3;
 /// The largest handshake header, in bytes. A handshake has no payload.
 const HELLO_MAX: usize = 16 << 10;
 /// The time limit for a handshake.
@@ -25,7 +30,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
 fn hello(local: &Local, own: Introduction) -> Frame {
     let hello = Hello {
-        protocol: local.protocol,
+        protocol: PROTOCOL,
         cluster_id: local.cluster_id.clone(),
         node: local.node.clone(),
         id: local.id,
@@ -38,7 +43,7 @@ fn hello(local: &Local, own: Introduction) -> Frame {
         lease_ms: local.timing.lease_ms,
         after_lease_ms: local.timing.after_lease_ms,
         version: env!("CARGO_PKG_VERSION").into(),
-        features: crate::node::FEATURES,
+        features: FEATURES,
     };
     Frame {
         body: Some(Body::Hello(hello)),
@@ -55,48 +60,24 @@ fn introduction(hello: &Hello) -> Introduction {
     }
 }
 
-/// A node's name, protocol version and release. The release is used only in messages.
-#[derive(Clone, Copy, Debug)]
-pub struct Speaker<'a> {
-    pub node: &'a str,
-    pub protocol: u32,
-    pub version: &'a str,
-}
-
-/// Returns the version that both nodes use, which is the lower one. Every release announces [`PROTOCOL`]. A number that
-/// differs by one is accepted too, because released nodes accept it.
-pub fn agreed(own: Speaker<'_>, theirs: Speaker<'_>) -> Result<u32, String> {
-    if own.protocol.abs_diff(theirs.protocol) <= 1 {
-        return Ok(own.protocol.min(theirs.protocol));
+/// Returns why this node cannot work with the peer's release.
+fn release_fault(hello: &Hello) -> Option<String> {
+    if hello.features < FEATURES_MIN {
+        let refusal = TooOld {
+            node: hello.node.clone(),
+            version: hello.version.clone(),
+        };
+        return Some(refusal.to_string());
     }
-    let describe = |who: Speaker<'_>| {
+    (hello.protocol != PROTOCOL).then(|| {
         format!(
-            "{} speaks version {} of the stream (holdfast {})",
-            who.node, who.protocol, who.version
+            "{node} speaks version {} of the stream (holdfast {}), but every release speaks version {PROTOCOL}; \
+             install a released build on {node}",
+            hello.protocol,
+            hello.version,
+            node = hello.node
         )
-    };
-    let unreleased = std::cmp::max_by_key(own, theirs, |who| who.protocol.abs_diff(PROTOCOL));
-    Err(format!(
-        "{}, and {}. Every release speaks version {PROTOCOL}: install a released build on {}",
-        describe(theirs),
-        describe(own),
-        unreleased.node
-    ))
-}
-
-/// Returns the protocol version that this node and the sender of `hello` use, or why they have none in common.
-fn agreed_version<'a>(local: &'a Local, hello: &'a Hello) -> Result<u32, String> {
-    let own = Speaker {
-        node: &local.node,
-        protocol: local.protocol,
-        version: env!("CARGO_PKG_VERSION"),
-    };
-    let theirs = Speaker {
-        node: &hello.node,
-        protocol: hello.protocol,
-        version: &hello.version,
-    };
-    agreed(own, theirs)
+    })
 }
 
 /// Returns the reason to refuse a handshake, if any. `certified` is the name in the peer's certificate.
@@ -106,7 +87,7 @@ fn refusal_reason(local: &Local, hello: &Hello, certified: Option<&str>) -> Opti
 
 /// Returns why the peer is not who it claims to be, or is no node of this cluster.
 fn identity_fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String> {
-    if let Err(why) = agreed_version(local, hello) {
+    if let Some(why) = release_fault(hello) {
         return Some(why);
     }
     if hello.cluster_id != local.cluster_id {
@@ -215,7 +196,7 @@ pub(super) async fn accept(
     };
     // A node that serves alone tells this one to stand down only after it has compared when both sides have served. It
     // is heard even from another address, because it may have moved since its recovery.
-    let has_judged = theirs.summary.is_some() && introduction(&theirs).standing.stage() == Stage::Alone;
+    let has_judged = introduction(&theirs).standing.stage() == Stage::Alone;
     if fault.is_none() && !replaced && has_judged {
         local.lineage.hear(&theirs.node, &theirs.succeeds);
     }
@@ -280,18 +261,6 @@ pub(super) async fn open(
     if let Some(why) = refusal_reason(local, &theirs, Some(expected)).or_else(|| another_history(local, &theirs)) {
         return Err(invalid(why));
     }
-    if let Ok(speaks) = agreed_version(local, &theirs)
-        && theirs.protocol != local.protocol
-    {
-        let peer = &theirs.node;
-        let version = &theirs.version;
-        tracing::info!(
-            peer,
-            version,
-            speaks,
-            "connected to a node of another release; both use the older replication protocol version"
-        );
-    }
     Ok(theirs)
 }
 
@@ -299,37 +268,37 @@ pub(super) async fn open(
 mod tests {
     use super::*;
 
-    fn between(own: u32, theirs: u32) -> Result<u32, String> {
-        let speaker = |node, protocol, version| Speaker {
-            node,
+    fn fault(protocol: u32, features: u64, version: &str) -> Option<String> {
+        release_fault(&Hello {
+            node: "n2".into(),
             protocol,
-            version,
-        };
-        agreed(speaker("n1", own, "1.0.0"), speaker("n2", theirs, "9.9.9"))
+            features,
+            version: version.into(),
+            ..Hello::default()
+        })
     }
 
     #[test]
-    fn the_lower_of_two_neighbouring_versions_is_used() {
-        let pairs = [(5, 5), (5, 4), (5, 6)];
-        assert_eq!(pairs.map(|(own, theirs)| between(own, theirs)), [Ok(5), Ok(4), Ok(5)]);
+    fn release_0_5_0_and_later_ones_are_accepted() {
+        assert_eq!(fault(2, 3, "0.5.0"), None);
+        assert_eq!(fault(2, 4, "0.9.0"), None);
     }
 
     #[test]
-    fn other_versions_are_refused_with_advice() {
-        for (own, theirs, way) in [
-            (2, 4, "install a released build on n2"),
-            (4, 2, "install a released build on n1"),
-            (2, 0, "install a released build on n2"),
-            (2, u32::MAX, "install a released build on n2"),
-        ] {
-            let why = between(own, theirs).unwrap_err();
-            for part in [
-                format!("n2 speaks version {theirs} of the stream (holdfast 9.9.9)"),
-                format!("n1 speaks version {own} of the stream (holdfast 1.0.0)"),
-                way.to_owned(),
-            ] {
-                assert!(why.contains(&part), "{part:?} isn't in {why:?}");
-            }
+    fn an_earlier_release_is_sent_through_0_5_0() {
+        for (features, version) in [(1, "0.1.0"), (2, "0.4.0")] {
+            let why = fault(2, features, version).unwrap();
+            assert!(why.starts_with(&format!("n2 runs Holdfast {version}")), "{why}");
+            assert!(why.contains("Bring all nodes to 0.5.0 first"), "{why}");
+        }
+    }
+
+    #[test]
+    fn another_protocol_is_refused_with_advice() {
+        for protocol in [0, 1, 3, u32::MAX] {
+            let why = fault(protocol, 3, "9.9.9").unwrap();
+            assert!(why.starts_with(&format!("n2 speaks version {protocol} ")), "{why}");
+            assert!(why.ends_with("install a released build on n2"), "{why}");
         }
     }
 }

@@ -16,7 +16,6 @@ pub mod reach;
 pub(crate) mod retired;
 pub mod tls;
 
-pub use greeting::{Speaker, agreed};
 pub(crate) use incoming::listen;
 pub(crate) use outgoing::Outgoing;
 pub use pacing::{RateLimit, set_rate};
@@ -47,8 +46,6 @@ fn describe_error(error: &std::io::Error) -> String {
 /// This node's side of the handshake.
 #[derive(Clone, Debug)]
 pub struct Local {
-    /// This is `PROTOCOL`, except in tests of other versions.
-    pub protocol: u32,
     pub cluster_id: String,
     pub node: String,
     pub id: u64,
@@ -81,7 +78,6 @@ fn handshake(hello: Hello) -> PeerEvent {
         history: hello.history,
         succeeds: hello.succeeds,
         tip: standing.tip,
-        features: hello.features,
         timing: Timing {
             lease_ms: hello.lease_ms,
             after_lease_ms: hello.after_lease_ms,

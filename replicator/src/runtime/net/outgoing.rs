@@ -8,7 +8,7 @@
 //! only at its next retransmission, up to twice as late.
 
 use super::frames::Batch;
-use super::parts::{self, PART_BYTES, PARTS_LEVEL};
+use super::parts::{self, PART_BYTES};
 use super::reach::Reachable;
 use super::{Local, Remote, ToLoop, describe_error, dial, greeting, pacing};
 use crate::id::NodeId;
@@ -75,7 +75,6 @@ impl Outgoing {
                 local,
                 to_loop,
                 called: called.clone(),
-                features: Cell::new(0),
             }),
             messages,
             urgent_messages,
@@ -144,8 +143,6 @@ struct Dialer {
     local: Arc<Local>,
     to_loop: ToLoop,
     called: Rc<Notify>,
-    /// The peer's feature level, as of the last handshake.
-    features: Cell<u64>,
 }
 
 impl Dialer {
@@ -172,7 +169,6 @@ impl Dialer {
         let mut stream = connector.connect(name, stream).await?;
         stream.get_mut().1.set_buffer_limit(Some(WRITE_BYTES));
         let hello = greeting::open(&mut stream, &self.local, &self.remote.name).await?;
-        self.features.set(hello.features);
         self.report(super::handshake(hello)).await;
         Ok(stream)
     }
@@ -378,7 +374,7 @@ impl Link {
             }
             if !self.is_stale(&message) {
                 let (frame, payload) = wire::encode(&message);
-                if is_limited_link && message.size() > 2 * PART_BYTES && self.dialer.features.get() >= PARTS_LEVEL {
+                if is_limited_link && message.size() > 2 * PART_BYTES {
                     self.write_parts(stream, parts::split(&frame, &payload)).await?;
                 } else {
                     self.batch.put(stream, &frame, &payload).await?;

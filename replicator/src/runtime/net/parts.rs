@@ -11,8 +11,6 @@ use holdfast_proto::stream::{Frame, Part};
 use std::io;
 use tokio::io::AsyncRead;
 
-/// The lowest feature level, as announced in the handshake, at which a peer can read parts.
-pub(super) const PARTS_LEVEL: u64 = 3;
 /// The payload of one part. It takes a quarter of a second at 1 Mbit/s.
 pub(super) const PART_BYTES: usize = 32 << 10;
 

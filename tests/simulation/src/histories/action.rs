@@ -26,8 +26,8 @@ pub(super) enum Verb {
     Swap,
     /// Switches all three off, and reverts and starts the other two.
     RevertOthers,
-    /// Does the same with backups that still have a release without an ancestry.
-    RestoreOldOthers,
+    /// Does the same with the backups from before the first action.
+    RestoreOthers,
     Empty,
     Off,
     On,
@@ -57,7 +57,7 @@ const VERBS: [(Verb, &str); 22] = [
     (Verb::Revert, "revert"),
     (Verb::Swap, "swap"),
     (Verb::RevertOthers, "revert-others"),
-    (Verb::RestoreOldOthers, "restore-old-others"),
+    (Verb::RestoreOthers, "restore-others"),
     (Verb::Empty, "empty"),
     (Verb::Off, "off"),
     (Verb::On, "on"),

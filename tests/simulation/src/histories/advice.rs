@@ -24,7 +24,9 @@ impl Driver<'_> {
         self.world
             .tell("the operator starts all machines, and follows the status");
         self.world.net.heal();
-        self.upgrade_and_start();
+        for id in NODES {
+            self.world.boot(id);
+        }
         let mut saved = Writes::new();
         for _ in 0..REMEDIES_MAX {
             self.correct_addresses();
@@ -51,16 +53,6 @@ impl Driver<'_> {
         }
         let facts = self.health().err().unwrap_or_default();
         self.world.judge.blame(self.world.now_us, ADVICE_WORKS, facts);
-    }
-
-    fn upgrade_and_start(&mut self) {
-        for id in NODES {
-            if self.machine(id).lacks_ancestry {
-                self.shut_down(id);
-                self.world.machines[id as usize - 1].lacks_ancestry = false;
-            }
-            self.world.boot(id);
-        }
     }
 
     /// Gives every node the newest addresses.

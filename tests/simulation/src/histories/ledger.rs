@@ -47,8 +47,6 @@ pub(super) struct Ledger {
     both_serve_since: Option<u64>,
     /// A store has gone back in time, so logs with the same writes may differ in their other entries.
     pub(super) has_reverted: bool,
-    /// A store has been started by a release without an ancestry.
-    pub(super) has_run_older_release: bool,
     /// Each `pbx stop` that was stored anywhere, with the writes that its node had.
     pub(super) stops: Vec<(Order, Writes)>,
 }
@@ -71,10 +69,9 @@ impl Ledger {
         writes_of(&world.machines[id as usize - 1], &self.acknowledged)
     }
 
-    /// Call this after an action that replaces a store. A release without an ancestry cannot protect its own.
+    /// Call this after an action that replaces a store.
     pub(super) fn accept_losses(&mut self, world: &World) {
-        let protected = world.machines.iter().filter(|machine| !machine.lacks_ancestry);
-        self.held = protected.flat_map(|machine| self.writes(world, machine.id)).collect();
+        self.held = (1..=3).flat_map(|id| self.writes(world, id)).collect();
     }
 
     pub(super) fn check_writes(&self, world: &mut World) {
@@ -146,9 +143,7 @@ impl Ledger {
     }
 
     fn check_one_side(&mut self, world: &World, leaders: &[u64]) -> Result<(), String> {
-        let meet = |one: u64, other: u64| {
-            world.gets_through(one, other) && world.gets_through(other, one) && !world.lack_ancestry(one, other)
-        };
+        let meet = |one: u64, other: u64| world.gets_through(one, other) && world.gets_through(other, one);
         let have_met = (leaders.iter()).any(|one| leaders.iter().any(|other| meet(*one, *other)));
         self.both_serve_since = have_met.then(|| self.both_serve_since.unwrap_or(now(world)));
         match self.both_serve_since {
@@ -188,7 +183,6 @@ impl Ledger {
         let stage = |id: u64| Some(world.machines[id as usize - 1].replica()?.shared.lineage.stage());
         let history = |id: u64| self.stores[id as usize - 1].history;
         let (recovered, quorum) = match (stage(loser), stage(winner)) {
-            _ if world.lack_ancestry(loser, winner) => return Ok(()),
             (Some(Stage::Alone), _) if history(loser) == history(winner) => return Ok(()),
             _ if history(loser) == history(winner) => return Err("which has the same file system"),
             (Some(Stage::Alone), Some(Stage::Quorum)) => (loser, winner),
@@ -219,9 +213,7 @@ impl Ledger {
     fn has_absent_witness(&self, world: &World, recovered: u64, quorum: u64) -> bool {
         let third = 6 - recovered - quorum;
         let is_same_side = self.stores[third as usize - 1].history == self.stores[quorum as usize - 1].history;
-        let meeting = self
-            .meeting(world, recovered, third)
-            .filter(|_| is_same_side && !world.lack_ancestry(recovered, third));
+        let meeting = self.meeting(world, recovered, third).filter(|_| is_same_side);
         meeting.is_some_and(|it| !it.recovered_may_win() && !it.recovered_may_have_mostly_served())
     }
 

@@ -38,7 +38,7 @@ pub fn run_text(options: &Options, text: &str) -> Result<Outcome, String> {
 fn play(options: &Options, script: &Script) -> Outcome {
     let mut world = world_without_faults(options);
     (world.has_model, world.has_register, world.clients.quiet) = (false, true, true);
-    (world.vip_mix.older_daemons, world.vip_mix.ungated_agents) = (0, 0);
+    world.vip_mix.ungated_agents = 0;
     let mut outcome = judge(options, world, |world| play::play(world, script));
     outcome
         .story

@@ -8,7 +8,6 @@ use crate::choice::{self, Chosen};
 use crate::clock::SECOND;
 use crate::disk::FaultyDisk;
 use crate::machine::Machine;
-use crate::promises::NO_FALSE_ALARM;
 use crate::store_id_file::StoreIdFile;
 use crate::timers;
 use crate::world::World;
@@ -40,7 +39,6 @@ struct Image {
     orders: Orders,
     members: Members,
     was_member: bool,
-    lacks_ancestry: bool,
     record: StoreRecord,
 }
 
@@ -72,9 +70,6 @@ pub(super) fn play(world: &mut World, script: &Script) {
     if driver.world.judge.broken.is_none() {
         driver.follow_advice();
     }
-    if driver.has_reported_fork_of_older_release() {
-        driver.world.judge.broken = None;
-    }
 }
 
 pub(super) fn others(id: u64) -> [u64; 2] {
@@ -103,18 +98,6 @@ impl Driver<'_> {
         self.run_until(us, |_| false);
     }
 
-    /// Returns true if the run has ended with an alarm that the replicas differ, and the ledger confirms it. Only the
-    /// digests can show that a release without an ancestry has forked within one term.
-    fn has_reported_fork_of_older_release(&self) -> bool {
-        let has_alarm = (self.world.judge.broken.as_ref()).is_some_and(|it| it.promise == NO_FALSE_ALARM);
-        let has_forked = |one: u64, other: u64| {
-            let [own, theirs] = [one, other].map(|id| self.ledger.writes(self.world, id));
-            !own.is_subset(&theirs) && !theirs.is_subset(&own)
-        };
-        let differs = |id: u64| others(id).into_iter().any(|other| has_forked(id, other));
-        has_alarm && self.ledger.has_run_older_release && NODES.into_iter().any(differs)
-    }
-
     /// Forms the cluster, backs it up, and writes something that the backups lack. Returns the active node.
     fn set_up(&mut self) -> u64 {
         assert!(
@@ -134,9 +117,7 @@ impl Driver<'_> {
 
     fn step(&mut self, step: Step, is_idle: bool) {
         self.act(step.verb, step.node);
-        // A release without an ancestry cannot tell that a peer is on another side, and passes its orders on.
-        let can_tell = self.world.machines.iter().all(|machine| !machine.lacks_ancestry);
-        let has_no_stop = |id: &u64| can_tell && Key::Stop.in_force(&self.world.register(*id).copy).is_none();
+        let has_no_stop = |id: &u64| Key::Stop.in_force(&self.world.register(*id).copy).is_none();
         let watched = NODES.into_iter().filter(has_no_stop);
         let watched = Vec::from_iter(watched.map(|id| (id, self.ledger.writes(self.world, id))));
         if step.verb == Verb::Stop {
@@ -182,7 +163,7 @@ impl Driver<'_> {
                 clone.disk.crash(self.world.fate.next());
                 clone.meta.crash(self.world.fate.next());
                 if self.recover_store(id, &clone.disk, &clone.meta) {
-                    (clone.store_ids, clone.lacks_ancestry) = Default::default();
+                    clone.store_ids = StoreIdFile::default();
                     self.images[at] = clone;
                 }
             }
@@ -197,19 +178,9 @@ impl Driver<'_> {
                 self.world.cut_power(id);
                 self.restore(&others(id).map(|id| (id, self.images[id as usize - 1].copy())));
             }
-            Verb::RestoreOldOthers => {
+            Verb::RestoreOthers => {
                 self.world.cut_power(id);
-                let lacks_ancestry = true;
-                self.ledger.has_run_older_release = true;
-                self.restore(&others(id).map(|id| {
-                    (
-                        id,
-                        Image {
-                            lacks_ancestry,
-                            ..self.backups[id as usize - 1].copy()
-                        },
-                    )
-                }));
+                self.restore(&others(id).map(|id| (id, self.backups[id as usize - 1].copy())));
             }
             Verb::Empty => {
                 self.empty(id);
@@ -263,8 +234,7 @@ impl Driver<'_> {
                 self.world.figures.durable += 1;
                 self.world.tell(&format!("n{id} acknowledges write {write}"));
                 self.ledger.acknowledged.insert(write);
-                let is_protected = !self.machine(id).lacks_ancestry;
-                self.ledger.held.extend(is_protected.then_some(write));
+                self.ledger.held.insert(write);
             }
         }
         let is_recorded = |it: &Self, id: u64| {
@@ -305,7 +275,6 @@ impl Driver<'_> {
             orders: machine.register.stored(),
             members: machine.members.clone(),
             was_member: machine.was_member,
-            lacks_ancestry: machine.lacks_ancestry,
             record: self.ledger.stores[id as usize - 1].clone(),
         }
     }
@@ -319,7 +288,6 @@ impl Driver<'_> {
             let (machine, image) = (&mut self.world.machines[*id as usize - 1], image.copy());
             (machine.disk, machine.meta, machine.store_ids) = (image.disk, image.meta, image.store_ids);
             (machine.members, machine.was_member) = (image.members, image.was_member);
-            machine.lacks_ancestry = image.lacks_ancestry;
             machine.register.restore(image.orders);
             machine.disk.crash(self.world.fate.next());
             machine.meta.crash(self.world.fate.next());
@@ -350,8 +318,7 @@ impl Driver<'_> {
         let (disk, meta) = (self.machine(id).disk.clone(), self.machine(id).meta.clone());
         let is_recovered = self.recover_store(id, &disk, &meta);
         if is_recovered {
-            let machine = &mut self.world.machines[id as usize - 1];
-            (machine.store_ids, machine.lacks_ancestry) = Default::default();
+            self.world.machines[id as usize - 1].store_ids = StoreIdFile::default();
         }
         self.world.boot(id);
         is_recovered
@@ -384,7 +351,8 @@ impl Driver<'_> {
         let changed = (running.into_iter()).find_map(|on| self.world.change_node(on, id, Change::Replace).ok());
         if let Some(members) = changed {
             let machine = &mut self.world.machines[id as usize - 1];
-            (machine.members, machine.was_member, machine.lacks_ancestry) = (members, true, false);
+            machine.members = members;
+            machine.was_member = true;
             self.empty(id);
             self.ledger.accept_losses(self.world);
         }

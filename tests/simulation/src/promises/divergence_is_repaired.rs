@@ -13,7 +13,7 @@ use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::Distrust;
 use holdfast_replicator::integrity::check::Scope;
 
-pub(crate) const NO_FALSE_ALARM: &str = "no intact replica is blamed";
+const NO_FALSE_ALARM: &str = "no intact replica is blamed";
 const DETECTED: &str = "divergence is detected";
 const NOT_CHOSEN: &str = "a divergent replica is not chosen";
 const REPAIRED: &str = "divergence is repaired";

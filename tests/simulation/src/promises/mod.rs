@@ -26,7 +26,6 @@ mod resync_keeps_a_state;
 mod rot_is_not_served;
 mod timeline;
 
-pub(crate) use divergence_is_repaired::NO_FALSE_ALARM;
 pub use durable_stays::DurableStays;
 pub use every_request_ends::LATE_MS;
 pub use files_have_their_history::Shadow;

@@ -114,7 +114,6 @@ impl Replica {
     pub fn handshake(&self) -> Handshake {
         let own = self.shared.lineage.introduction();
         Handshake {
-            features: node::FEATURES,
             store_id: self.shared.store_id.clone(),
             joined: self.identity.joined,
             history: own.history,

@@ -167,8 +167,8 @@ fn vip_wait_after(world: &mut World, depose: fn(&mut World, u64)) -> u64 {
     wait_ms
 }
 
-fn restart_agents(world: &mut World, older_daemons: u64, ungated_agents: u64) {
-    (world.vip_mix.older_daemons, world.vip_mix.ungated_agents) = (older_daemons, ungated_agents);
+fn restart_agents_with_gates(world: &mut World) {
+    world.vip_mix.ungated_agents = 0;
     for id in NODES {
         world.kill_agent(id);
         world.run_for(10_000);
@@ -177,20 +177,17 @@ fn restart_agents(world: &mut World, older_daemons: u64, ungated_agents: u64) {
 }
 
 /// After a crash, the old lease has expired by the time of the election. A switchover ends the lease early, so the new
-/// active node waits for a whole lease, unless the old node's agent has confirmed that the VIP is released. The
-/// successor also waits for the old VIP to expire, unless it knows that a gate silences it.
+/// active node waits for a whole lease, unless the old node's agent has confirmed that the VIP is released.
 pub fn the_wait_for_the_vip_depends_on_how_the_lease_ended(world: &mut World) {
-    for (older_daemons, expiry_ms) in [(1000, VIP_WAIT_MS), (0, 0)] {
-        restart_agents(world, older_daemons, 0);
-        assert_eq!(vip_wait_after(world, |world, old| world.cut_power(old)), expiry_ms);
-        assert_eq!(vip_wait_after(world, |world, old| world.switch_over(old, None)), 0);
-        let unconfirmed = vip_wait_after(world, |world, old| {
-            world.kill_agent(old);
-            world.run_for(10_000);
-            world.switch_over(old, None);
-        });
-        assert_eq!(unconfirmed, Timers::default().lease().as_millis() as u64 + expiry_ms);
-    }
+    restart_agents_with_gates(world);
+    assert_eq!(vip_wait_after(world, |world, old| world.cut_power(old)), 0);
+    assert_eq!(vip_wait_after(world, |world, old| world.switch_over(old, None)), 0);
+    let unconfirmed = vip_wait_after(world, |world, old| {
+        world.kill_agent(old);
+        world.run_for(10_000);
+        world.switch_over(old, None);
+    });
+    assert_eq!(unconfirmed, Timers::default().lease().as_millis() as u64);
 }
 
 fn lose_gate(world: &mut World, id: u64) {
@@ -232,7 +229,7 @@ fn lose_gate_unnoticed(world: &mut World, old: u64, unaware: u64) {
 /// other one become active. The winner must not add the VIP early, although one of the two standbys believes that the
 /// gate still works.
 pub fn one_standby_knows_that_the_gate_is_lost(world: &mut World) {
-    restart_agents(world, 0, 0);
+    restart_agents_with_gates(world);
     for _ in 0..3 {
         vip_wait_after(world, |world, old| {
             let (witness, unaware) = world.others(old);
@@ -266,7 +263,7 @@ pub fn one_standby_knows_that_the_gate_is_lost(world: &mut World) {
 /// when its lease ends. Either the gate closes, or the agent has lost the gate too late to tell anybody and has removed
 /// the VIP.
 pub fn a_gated_lease_leaves_no_vip_behind(world: &mut World) {
-    restart_agents(world, 0, 0);
+    restart_agents_with_gates(world);
     for _ in 0..3 {
         let with_gate = vip_wait_after(world, |world, old| {
             world.cut_off(old);

@@ -73,9 +73,6 @@ pub fn a_pin_holds_until_the_agent_is_lost(world: &mut World) {
 }
 
 pub fn a_new_agent_knows_the_failures_and_the_due_orders(world: &mut World) {
-    // Leave out the agents of an older release. They keep no records in the register. They also have no VIP gate, so
-    // they cannot take over a PBX whose lease relies on one.
-    world.vip_mix.has_older_agents = false;
     let (failed, ..) = world.serve_with_register();
     world.break_pbx(failed);
     let active = world.expect_successor(failed);

@@ -182,27 +182,14 @@ fn a_migration_of_several_directories_is_completed_without_its_command_and_one_n
 }
 
 #[test]
-fn a_migration_that_an_earlier_release_has_left_is_completed() {
+fn a_migration_that_release_0_2_0_has_left_is_refused() {
     let machines = Machines::boot_empty(ADDRESSES, VIP).unwrap();
     let [n1, ..] = install(&machines);
     set_up(&machines, QUICK_SETUP, "");
     start_single_server(n1);
     wait_output(n1, "cat /var/lib/pbx/calls", "0");
-    // Recreate the state that an earlier release leaves after it has set the directory aside.
-    sh(
-        n1,
-        "holdfast status | grep '^n1 is active' || holdfast switchover n1
-        holdfast pbx stop; holdfast node drain n2; holdfast node drain n3
-        printf /var/lib/pbx >/etc/holdfast/migrating; systemctl disable --now pbx
-        holdfast import /var/lib/pbx --final; mv /var/lib/pbx /var/lib/pbx.before-holdfast",
-    );
-    wait_output(n1, "holdfast status || true", "[procedure-unfinished]");
-    refused(n1, "holdfast procedure continue", "Repeat that command");
+    sh(n1, "printf /var/lib/pbx >/etc/holdfast/migrating");
     let [migrate, _] = blocks("migrate", "Procedure");
-    sh(
-        n1,
-        &format!("{migrate} --yes; holdfast wait; test ! -e /etc/holdfast/migrating"),
-    );
-    assert_eq!(sh(n1, "cat /var/lib/pbx/starts"), "n1\nn1");
-    machines.ping_vip().unwrap();
+    refused(n1, &format!("{migrate} --yes"), "Finish it with release 0.5.0");
+    sh(n1, "systemctl is-active pbx; test ! -e /var/lib/pbx.before-holdfast");
 }

@@ -64,17 +64,7 @@ fn an_enabled_service_starts_only_when_holdfast_allows_it() {
     starts_nothing(n1, BY_HAND);
     wait_ok(n2);
 
-    // dpkg runs the installed package's `postrm` for a downgrade, while that package's agent still runs.
-    let postrm = "/var/lib/dpkg/info/holdfast.postrm upgrade";
-    sh(n3, &format!("{postrm} 0.4.1; systemctl is-enabled pbx"));
-    sh(n3, &format!("{postrm} 0.3.0+1; sleep 15"));
-    refused(n3, "systemctl is-enabled pbx", "disabled");
-    sh(
-        n3,
-        "! systemctl cat pbx | grep holdfast && dpkg --install /tmp/holdfast.deb",
-    );
-    wait_output(n3, "systemctl is-enabled pbx", "enabled");
-
+    sh(n3, "systemctl is-enabled pbx");
     sh(n3, "dpkg --remove holdfast");
     refused(n3, "systemctl is-enabled pbx", "disabled");
 }

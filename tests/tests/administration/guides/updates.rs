@@ -6,7 +6,7 @@ use super::ordinary::wait_ok;
 use super::*;
 use crate::common::skip::skip;
 
-const NEEDS_RELEASE: &str = "this test needs release 0.4.0 (`make soak STEPS=upgrade RELEASE=8ca0bc72`)";
+const NEEDS_RELEASE: &str = "this test needs an earlier release (`make soak STEPS=upgrade`)";
 
 const PROFILE: &str = r#"
 mkdir /root/office; cd /root/office
@@ -167,7 +167,11 @@ fn install_earlier<'a>(machines: &'a Machines, programs: &std::path::Path) -> &'
 /// Upgrades the package, and takes every difference that has no line of the site's with `own_word`.
 fn upgrade_and_update(machines: &Machines, own_word: &str) {
     for machine in machines.all() {
-        sh(machine, "dpkg --install /tmp/holdfast.deb");
+        // A site that was set up before 0.5.0 has no record of its profile.
+        sh(
+            machine,
+            "dpkg --install /tmp/holdfast.deb; rm -f /etc/holdfast/profile.json",
+        );
     }
     sh(&machines.all()[0], "holdfast cluster restart");
     let node = active(machines);

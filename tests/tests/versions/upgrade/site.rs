@@ -1,8 +1,7 @@
-//! What a site of release 0.5.0 or later has besides its files: recordings, classes and its configuration.
+//! What a site has besides its files: recordings, classes and its configuration.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use holdfast_tests::clock::pause;
 use holdfast_tests::lab::options::find_binaries;
@@ -18,16 +17,10 @@ use crate::recordings::{listed, run, wait_until};
 use crate::supervision::holdfast;
 use crate::versions::switch_to;
 
-const NEEDS_RELEASE: &str = "this test needs release 0.5.0 or later (`make soak STEPS=upgrade RELEASE=d983fd46`)";
+const NEEDS_RELEASE: &str = "this test needs an earlier release (`make soak STEPS=upgrade`)";
 
-/// Returns the binaries to upgrade from, if they have `config update`, which came with 0.5.0.
 fn earlier_release() -> Option<PathBuf> {
-    let old = PathBuf::from(std::env::var_os("HOLDFAST_UPGRADE_FROM")?);
-    let help = run_ok(
-        Command::new(old.join("holdfast")).args(["config", "update", "--help"]),
-        PATIENCE,
-    );
-    help.is_ok().then_some(old)
+    std::env::var_os("HOLDFAST_UPGRADE_FROM").map(PathBuf::from)
 }
 
 /// Upgrades one node after the other. After each step, `on_active` gets an active node of each release that still

@@ -93,8 +93,8 @@ async fn reset_inherited(client: Client, mut held: watch::Receiver<Vec<IpAddr>>,
     }
 }
 
-/// Gets the previous holder's connections to the VIP from the daemon, and retries until it answers. A daemon of an
-/// older release has none.
+/// Gets the previous holder's connections to the VIP from the daemon, and retries until it answers. A daemon that is
+/// being resynced has none.
 async fn inherit(mut client: Client, vip: IpAddr) -> Vec<list::Connection> {
     loop {
         match timeout(DAEMON_ANSWERS_WITHIN, client.inherit(InheritRequest {})).await {
@@ -201,8 +201,8 @@ async fn keep_publishing(client: &mut Client, vips: &[IpAddr]) {
     }
 }
 
-/// Sends the list to the daemon. Returns false if it is worth trying again soon, which it is not if the daemon is of an
-/// older release and lacks the service.
+/// Sends the list to the daemon. Returns false if it is worth trying again soon, which it is not if the daemon is being
+/// resynced and lacks the service.
 async fn publish(client: &mut Client, list: ConnectionList) -> bool {
     match timeout(DAEMON_ANSWERS_WITHIN, client.publish(list)).await {
         Ok(Ok(_)) => true,

@@ -15,7 +15,7 @@ use holdfast_config::VIPS_MAX;
 use crate::address::frames::{ADVERTISEMENT, ARP, ICMPV6, IPV4, IPV6};
 
 /// A gate stops filtering this long after the lease, when the addresses have long expired. A gate that a killed agent
-/// left behind would otherwise silence the address for whatever manages it next, such as an older release.
+/// left behind would otherwise silence the address for whatever manages it next.
 pub(super) const CLOSED_FOR: Duration = Duration::from_secs(60);
 
 /// The verdicts `TCX_NEXT` and `TCX_DROP`.

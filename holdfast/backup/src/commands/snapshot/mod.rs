@@ -214,7 +214,7 @@ impl Client {
     ) -> Result<T> {
         let explain = |status: Status| match status.code() {
             Code::Unimplemented => Status::unimplemented(
-                "it offers no snapshots, because this node is being resynced or the daemon is of an older release; use \
+                "it offers no snapshots, because this node is being resynced; use \
                  another node",
             ),
             _ => status,

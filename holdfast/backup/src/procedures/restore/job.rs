@@ -188,20 +188,16 @@ impl Job {
     }
 
     /// Tells the daemon that the data has been restored, because the backup may be older than the images that the
-    /// cluster has recorded for the data. An older daemon records no images, and does not implement the request.
+    /// cluster has recorded for the data.
     fn report_restore(&self, cx: &Context<'_>) -> Result<()> {
         let request = RestoredRequest {
             backup_unix_ms: self.backup_unix_ms,
         };
         block_on(async {
             let daemon = cx.daemon().await?;
-            let call = async {
-                match SoftwareClient::new(daemon.channel()).restored(request).await {
-                    Err(status) if status.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(())),
-                    answer => answer.map(|answer| answer.map(drop)),
-                }
-            };
-            Ok(daemon.answer(RECORDED_WITHIN, call).await?)
+            let mut client = SoftwareClient::new(daemon.channel());
+            daemon.answer(RECORDED_WITHIN, client.restored(request)).await?;
+            Ok(())
         })
     }
 

@@ -159,15 +159,14 @@ impl Restore<'_> {
         // The download and the question may have taken long, so the marker is based on a new status.
         let now = cx.status()?;
         let cluster = Cluster::of(&now);
-        let (id, can_mark) = session.identify();
+        let id = session.identify();
         let is_working = pbx::is_working(&cluster);
         // During maintenance, Holdfast does not start what the operator has stopped by hand.
         let is_left_stopped =
             cluster.in_force(Key::Stop).is_some() || (cluster.in_force(Key::Maintenance).is_some() && !is_working);
         // If an earlier release has begun this restore, it has also given the order to stop, and that order has no
         // owner.
-        let is_marked =
-            can_mark && !owes_unmarked_start && earlier.as_ref().is_none_or(|marker| marker.procedure.is_some());
+        let is_marked = !owes_unmarked_start && earlier.as_ref().is_none_or(|marker| marker.procedure.is_some());
         let marker = Marker {
             backup: backup.id.clone(),
             host,
@@ -228,10 +227,7 @@ impl Restore<'_> {
 pub fn complete_inherited(cx: &Context<'_>) -> Result<bool> {
     let status = cx.status().unwrap_or_default();
     let has_record = || cx.files(NAME).record().exists();
-    let Some(node) = active_here(&status)
-        .ok()
-        .filter(|node| node.marks_orders && !has_record())
-    else {
+    let Some(node) = active_here(&status).ok().filter(|_| !has_record()) else {
         return Ok(false);
     };
     // Read the marker without locking the mount, because the lock would disturb a restore that is still asking its
@@ -247,7 +243,7 @@ pub fn complete_inherited(cx: &Context<'_>) -> Result<bool> {
     let Some(marker) = Marker::read(&mount)?.filter(|_| !has_record()) else {
         return Ok(false);
     };
-    let id = session.identify().0;
+    let id = session.identify();
     let node_name = status.asked.clone();
     let job = Job {
         marker: Marker {
@@ -286,7 +282,7 @@ pub fn procedure(marker: &Marker, begins: Begins) -> Procedure {
     let marks_orders = marker.procedure.is_some();
     let start = Action::Release(if marker.start_pbx { stop.clone() } else { Vec::new() });
     // The marker alone keeps the PBX stopped, so no order is left behind if this node is lost. A request without any
-    // order makes the daemon look for the marker. The daemon of an earlier release looks only when it gets the order to
+    // order makes the daemon look for the marker. A restore that an earlier release has begun also gives the order to
     // stop.
     let announce = Action::Give(if marks_orders { Vec::new() } else { stop });
     let mut steps = vec![Step {

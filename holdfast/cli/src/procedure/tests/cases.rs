@@ -11,7 +11,6 @@ use holdfast_backup::procedures::{backups, restore};
 use holdfast_cluster::procedure::drill::Tour;
 use holdfast_cluster::procedure::runner::Procedure;
 use holdfast_cluster::procedure::{restart, upgrade};
-use holdfast_setup::migrate::Stage;
 use holdfast_setup::procedures::{join, leave, migrate, setup};
 
 pub(super) struct Case {
@@ -26,7 +25,7 @@ pub(super) struct Case {
 pub(super) fn identified(procedure: Procedure) -> Procedure {
     Procedure {
         id: 1,
-        marks_orders: !procedure.has_interrupted(),
+        marks_orders: true,
         ..procedure
     }
 }
@@ -55,11 +54,11 @@ pub(super) fn serving_cluster() -> Model {
     model
 }
 
-pub(super) fn migration(name: &'static str, begun: Option<Stage>, starts_pbx: bool) -> Case {
-    migration_with(name, begun, starts_pbx, false)
+pub(super) fn migration(name: &'static str, starts_pbx: bool) -> Case {
+    migration_with(name, starts_pbx, false)
 }
 
-fn migration_with(name: &'static str, begun: Option<Stage>, starts_pbx: bool, moves_mount: bool) -> Case {
+fn migration_with(name: &'static str, starts_pbx: bool, moves_mount: bool) -> Case {
     let plan = migrate::Plan {
         moves_mount,
         names: NAMES.to_vec(),
@@ -68,31 +67,17 @@ fn migration_with(name: &'static str, begun: Option<Stage>, starts_pbx: bool, mo
         new_timeout: moves_mount.then_some(Duration::from_secs(3)),
         outdated: Vec::new(),
         starts_pbx,
-        begun,
-        is_restarted: false,
     };
     let mut model = Model {
-        active: Some(if begun.is_some() { 0 } else { 1 }),
+        active: Some(1),
         has_old_pbx: starts_pbx,
-        old_runs: starts_pbx && begun.is_none(),
-        old_is_enabled: starts_pbx && begun.is_none_or(|stage| stage == Stage::Import),
-        is_set_aside: matches!(begun, Some(Stage::Configure | Stage::Start)),
-        is_configured: begun == Some(Stage::Start),
+        old_runs: starts_pbx,
+        old_is_enabled: starts_pbx,
         is_installed: true,
         ..Model::default()
     };
     for node in &mut model.nodes {
         node.instance = 1;
-        node.is_prepared = begun == Some(Stage::Start);
-    }
-    if begun.is_some() {
-        for key in [
-            Key::Stop.to_string(),
-            Key::Drain("n2").to_string(),
-            Key::Drain("n3").to_string(),
-        ] {
-            model.set_order(&key, true, None);
-        }
     }
     Case {
         name,
@@ -130,14 +115,11 @@ pub(super) fn cases() -> Vec<Case> {
         is_complete: |model| !model.has_marker && !model.is_half_restored,
     };
     let all = [
-        migration("migrate", None, true),
-        migration_with("migrate, with another mount point", None, true, true),
-        migration("migrate, begun before the final pass", Some(Stage::Import), true),
-        migration("migrate, begun and set aside", Some(Stage::Configure), true),
-        migration("migrate, begun and configured", Some(Stage::Start), true),
+        migration("migrate", true),
+        migration_with("migrate, with another mount point", true, true),
         Case {
             name: "migrate --from-links",
-            procedure: migrate::conversion(&NAMES, 0, true, true),
+            procedure: migrate::conversion(&NAMES, 0, true),
             model: serving_cluster(),
             is_complete: |model| model.nodes.iter().all(|node| node.is_unlinked),
         },

@@ -7,19 +7,18 @@
 mod cases;
 mod faults;
 mod model;
+mod released;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use holdfast_health::status::Key;
 
-use self::cases::{Case, case, cases, identified, migration, restore, serving_cluster};
+use self::cases::{Case, case, cases, migration, restore, serving_cluster};
 use self::faults::{Command, Death, Fault, Moment};
-use self::model::{Model, NAMES};
+use self::model::Model;
 use holdfast_backup::procedures::restore::Begins;
 use holdfast_cluster::procedure::runner::{Action, Check, Effect, Outcome, Procedure, Runner, obstacles};
-use holdfast_setup::migrate::Stage;
-use holdfast_setup::procedures::migrate;
 
 /// The result of a trial. An error says which promise was broken.
 type Promise = Result<(), &'static str>;
@@ -84,10 +83,7 @@ fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Promise {
     let is_installation = matches!(case.name, "setup" | "join");
     let is_restore = case.name.starts_with("restore");
     let is_excused = fault == Fault::KeepsFailing || (fault == Fault::Loses(0) && !is_restore) || is_installation;
-    // Release 0.2.0 has left the PBX stopped like this, and the model's operator does not repeat the command.
-    let is_as_found =
-        !case.model.serves() && !is_restore && model.has_order(&Key::Stop.to_string()) && model.record.is_none();
-    if !serves_or_is_told_not_to(&model) && !is_as_found {
+    if !serves_or_is_told_not_to(&model) {
         check(is_excused, "the PBX is down")?;
         let is_reported = progress.as_ref().is_some_and(|progress| progress.failure.is_some());
         let has_other_alarm =
@@ -127,9 +123,6 @@ fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Promise {
             model.is_installed || !model.has_some_files,
             "half a configuration is left",
         );
-    }
-    if is_as_found {
-        return Ok(());
     }
     check(serves_or_is_told_not_to(&model), "the PBX stays down")?;
     check(!model.has_marker, "the restore stays unfinished")?;
@@ -352,7 +345,7 @@ fn the_model_notices_each_undo_that_is_left_out() {
 
 #[test]
 fn the_model_notices_a_final_pass_that_is_not_repeated() {
-    let mut case = migration("migrate", None, true);
+    let mut case = migration("migrate", true);
     case.procedure
         .steps
         .iter_mut()
@@ -376,7 +369,7 @@ fn a_standby_takes_over_if_the_leaving_node_is_lost_before_its_last_order() {
 fn a_stopped_pbx_stays_stopped() {
     let mut stopped = serving_cluster();
     stopped.set_order(&Key::Stop.to_string(), true, None);
-    let Case { procedure, model, .. } = migration("migrate", None, false);
+    let Case { procedure, model, .. } = migration("migrate", false);
     for (procedure, mut model) in [(procedure, model), (restore(Begins::Anew, false), stopped)] {
         assert_eq!(run(&mut model, procedure, false), Some(Outcome::Finished));
         assert_eq!(model.orders_in_force(), [Key::Stop.to_string()].into());
@@ -384,7 +377,7 @@ fn a_stopped_pbx_stays_stopped() {
     // The operator can start it while the migration still waits for a node.
     let Case {
         procedure, mut model, ..
-    } = migration("migrate", None, false);
+    } = migration("migrate", false);
     model.failing = Some(Action::Prepare(2));
     assert!(matches!(run(&mut model, procedure, false), Some(Outcome::Postponed(_))));
     let progress = model.record.unwrap().progress();
@@ -395,36 +388,10 @@ fn a_stopped_pbx_stays_stopped() {
 }
 
 #[test]
-fn completing_the_migration_of_an_earlier_release_leaves_a_serving_pbx_alone() {
-    let plan = migrate::Plan {
-        moves_mount: true,
-        names: NAMES.to_vec(),
-        this: 0,
-        adds_classes: false,
-        new_timeout: None,
-        outdated: Vec::new(),
-        starts_pbx: true,
-        begun: Some(Stage::Start),
-        is_restarted: true,
-    };
-    let mut model = serving_cluster();
-    model.failing = Some(Action::Give(vec![
-        Key::Stop.to_string(),
-        Key::Drain("n2").to_string(),
-        Key::Drain("n3").to_string(),
-    ]));
-    assert_eq!(
-        run(&mut model, identified(plan.procedure()), false),
-        Some(Outcome::Finished)
-    );
-    assert!(model.serves() && model.nodes.iter().all(|node| node.instance == 1));
-}
-
-#[test]
 fn all_obstacles_are_reported_before_anything_is_done() {
     let Case {
         procedure, mut model, ..
-    } = migration("migrate", None, true);
+    } = migration("migrate", true);
     model.nodes[1..].iter_mut().for_each(|node| node.is_down = true);
     let found = obstacles(&mut model, &procedure, Duration::ZERO).join("\n");
     assert!(
@@ -438,7 +405,15 @@ fn a_procedure_of_the_first_format_is_continued() {
     let stored = include_str!("migration-1.json");
     let Case {
         mut model, is_complete, ..
-    } = migration("migrate", Some(Stage::Configure), true);
+    } = migration("migrate", true);
+    // The record was written after the old data had been set aside.
+    model.active = Some(0);
+    model.old_runs = false;
+    model.old_is_enabled = false;
+    model.is_set_aside = true;
+    for key in [Key::Stop, Key::Drain("n2"), Key::Drain("n3")] {
+        model.set_order(&key.to_string(), true, None);
+    }
     let record: holdfast_cluster::procedure::record::Record = serde_json::from_str(stored).unwrap();
     assert!(
         record

@@ -29,9 +29,6 @@ pub(super) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<
     let path = match view.active().and_then(|node| node.agent()) {
         _ if view.in_force(Key::Stop).is_some() => Err("the PBX is stopped; run `holdfast pbx start`".to_owned()),
         None => Err("no active node runs the PBX; see `holdfast status`".to_owned()),
-        Some(agent) if !agent.restarts_parts => {
-            Err("the active node runs an older release; upgrade it first".to_owned())
-        }
         Some(agent) => resolve(agent, name),
     };
     let path = path.map_err(|why| Error::NotRestarted { why })?;

@@ -26,7 +26,7 @@ pub enum PeerError {
     Timeout(Duration),
     #[error("{0}")]
     Unreachable(String),
-    #[error("it runs an older release or is being resynced")]
+    #[error("it is being resynced, or runs another release")]
     Unsupported,
     #[error("{}", words::refusal(.0))]
     Refused(Status),

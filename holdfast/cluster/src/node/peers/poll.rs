@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::cadence::next_turn;
+use holdfast_config::version;
 use holdfast_health::catalog::{Finding, Findings};
 use holdfast_health::placement::{Facts, Node};
 use holdfast_health::status::agent_report::findings_of;
@@ -84,16 +85,6 @@ impl Peers {
         let of_peers = state.peers.values().map(|heard| &heard.status.mac_address);
         let all = of_peers.chain([&self.local.mac_address]);
         all.filter(|address| !address.is_empty()).cloned().collect()
-    }
-
-    /// Returns true if the peer's last status came from a release without the register, which stores the operator's
-    /// orders and other state outside the log.
-    pub fn lacks_register(&self, peer: &str) -> bool {
-        // Such a release omits `orders`. A node that is being resynced omits it too, but sets `copy`.
-        self.state()
-            .peers
-            .get(peer)
-            .is_some_and(|heard| heard.status.orders.is_none() && heard.status.copy.is_none())
     }
 
     pub fn membership(&self) -> Snapshot {
@@ -177,6 +168,9 @@ impl Peers {
             Ok(status) => status,
             Err(why) => return drop(self.state().silent.insert(peer.to_owned(), why.to_string())),
         };
+        if let Err(too_old) = version::check(peer, &status.version) {
+            return drop(self.state().silent.insert(peer.to_owned(), too_old.to_string()));
+        }
         if let Some(id) = self.local.id_of(peer) {
             self.local.screen(id, &mut status);
             on_status(id, &status);

@@ -83,17 +83,14 @@ impl ParticipantService {
             None if open.is_some() => return Ok(None),
             None => self.stage_shared_settings(&decision.text)?,
         };
-        let Some(mut replacement) = replacement else {
+        let Some(replacement) = replacement else {
             return Ok(Some(String::new()));
         };
-        replacement
+        let backup = replacement
             .commit()
             .map_err(|error| self.file_error("replace", &error))?;
         tracing::info!("`holdfast config apply` replaced the configuration file");
-        let backup = replacement
-            .finish()
-            .map_err(|error| self.file_error("keep the backup of", &error))?;
-        Ok(Some(backup.map(escape::path).unwrap_or_default()))
+        Ok(Some(escape::path(backup)))
     }
 
     /// Stages the shared settings of a change that was decided without this node. Warnings do not stop the change,

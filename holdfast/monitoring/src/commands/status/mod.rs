@@ -16,7 +16,7 @@ use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
 use holdfast_cluster::error::Result;
 use holdfast_health::status::view::Cluster;
 use holdfast_health::status::{json, json_without_daemon};
-use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest};
+use holdfast_proto::control::ClusterStatus;
 use holdfast_system::clock::Clock;
 
 use holdfast_cluster::terminal::output;
@@ -86,13 +86,7 @@ fn for_stdout(status: &ClusterStatus, is_verbose: bool) -> String {
 }
 
 async fn ask(socket: PathBuf) -> Result<ClusterStatus> {
-    let ask = async {
-        let daemon = Daemon::connect(socket.clone()).await?;
-        let mut client = daemon.client();
-        daemon
-            .answer(ANSWER_WITHIN, client.get_cluster_status(ClusterStatusRequest {}))
-            .await
-    };
+    let ask = async { Daemon::connect(socket.clone()).await?.cluster().await };
     // The time limit covers connecting and answering together.
     let silent = holdfast_cluster::error::Error::Silent {
         socket: socket.clone(),

@@ -29,8 +29,7 @@ const ADMITTED_WITHIN: Duration = Duration::from_secs(60);
 /// The CA's certificates, a certificate and its key, as PEM.
 pub(super) type Identity = [String; 3];
 
-/// Returns the identity in the token. It is normally a temporary one for `redeem`, but a token from an earlier release
-/// has the node's own.
+/// Returns the temporary identity in the token, which is for `redeem`.
 pub(super) fn identity(token: &JoinToken) -> Identity {
     [
         token.ca.iter().map(|der| pem::of_certificate(der)).collect(),
@@ -55,9 +54,12 @@ impl std::error::Error for Refused {}
 /// machine, with which it can repeat the request.
 pub(super) async fn redeem(token: &JoinToken, own: IpAddr, machine: &str) -> anyhow::Result<Identity> {
     let invited = identity(token);
-    // A token without an issuer comes from an earlier release, and already has the node's identity.
     let Some(issuer) = token.doors.iter().find(|peer| peer.name == token.issuer) else {
-        return Ok(invited);
+        let why = format!(
+            "a release before 0.4.0 has made this token. Create a new one with `holdfast node replace {}`",
+            token.node
+        );
+        return Err(Refused(why).into());
     };
     // The outer error is retried. The inner one is the issuer's refusal of the token, which is final.
     let ask = async || {

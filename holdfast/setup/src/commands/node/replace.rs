@@ -97,25 +97,14 @@ impl Replace {
             ..JoinToken::default()
         };
         let own = &config.cluster.nodes[config.this].name;
-        // Only a daemon that can hand out invitations sets `knows_old_key`.
-        let (pair, validity) = match answer.knows_old_key {
-            Some(knows_old_key) => {
-                let lifetime_ms = u64::try_from(self.expires.as_millis()).unwrap_or(u64::MAX);
-                token.issuer = own.clone();
-                token.expires_unix_ms = now.saturating_add(lifetime_ms);
-                let invited = authority.certify_token(&token_name(&self.node), self.expires)?;
-                invite(&config.file, &token, &invited, pair)?;
-                (invited, validity(&token, knows_old_key))
-            }
-            None => (
-                pair,
-                format!(
-                    "The daemon on {own} is an older release, so the token contains the node's private key and does not expire."
-                ),
-            ),
-        };
-        token.certificate = pem::certificate(&pair.certificate)?;
-        token.key = pem::key(&pair.key)?;
+        let lifetime_ms = u64::try_from(self.expires.as_millis()).unwrap_or(u64::MAX);
+        token.issuer = own.clone();
+        token.expires_unix_ms = now.saturating_add(lifetime_ms);
+        let invited = authority.certify_token(&token_name(&self.node), self.expires)?;
+        invite(&config.file, &token, &invited, pair)?;
+        let validity = validity(&token, answer.knows_old_key());
+        token.certificate = pem::certificate(&invited.certificate)?;
+        token.key = pem::key(&invited.key)?;
         let token = token::encode(&token);
         let node = &self.node;
         let address = &new_member.address;

@@ -47,7 +47,7 @@ pub(super) struct Probe<'a> {
 struct Answers {
     /// The peer's clock minus ours, and the uncertainty of that difference, in milliseconds.
     clock_ms: (i64, u64),
-    /// The result of the peer's connections to this node. It is `None` if the peer runs an older release or is being
+    /// The result of the peer's connections to this node. It is `None` if the peer is being
     /// resynced, or if the large packets were lost.
     back: Option<ConnectBackAnswer>,
     /// The padded request has timed out, although a small one was answered.

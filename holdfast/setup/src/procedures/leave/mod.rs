@@ -71,10 +71,6 @@ pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>, accept: boo
     let peers = [1, 2].map(|step| (config.this + step) % 3);
     let mut orders = Vec::from(peers.map(|node| Key::Drain(&config.cluster.nodes[node].name).to_string()));
     orders.push(Key::Stop.to_string());
-    // The daemon of an earlier release does not know who has given an order, so an undo would end the operator's own.
-    // With such a daemon, the procedure leaves out the orders that exist already.
-    let (_, marks_orders) = session.identify();
-    orders.retain(|key| marks_orders || cluster.order(key).is_none());
     let starts_pbx = cluster.in_force(Key::Stop).is_none();
     let (job, mut found) = Job::plan(cx, &config, to, start, starts_pbx, accept)?;
     if starts_pbx && !holdfast_cluster::client::pbx::is_working(&cluster) {

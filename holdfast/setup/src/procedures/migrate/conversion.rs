@@ -11,7 +11,6 @@ use anyhow::{Result, ensure};
 use holdfast_cluster::server::local_directories::{binds, list};
 use holdfast_config::{Config, Unit, edit, text};
 use holdfast_health::status::Key;
-use holdfast_health::status::view::Cluster;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_system::escape;
 
@@ -99,10 +98,6 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
             .cloned()
             .collect::<Vec<_>>(),
     );
-    // Decide whether the procedure ends its order to stop the PBX. If the daemon marks orders with their owner, that is
-    // always safe, because an operator's stop is left alone whenever it was given. Otherwise the PBX must not be
-    // stopped already.
-    let ends_stop = session.identify().1 || Cluster::of(&cx.status()?).in_force(Key::Stop).is_none();
     if !has_links && added.directories().is_empty() {
         cx.say("The cluster replicates that already. Nothing was changed.");
         return Ok(Ended::Unchanged);
@@ -135,15 +130,15 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
         job.review_jobs(cx)?;
     }
     let names: Vec<_> = config.cluster.nodes.iter().map(|node| node.name.as_str()).collect();
-    let procedure = procedure(&names, config.this, ends_stop, has_links);
+    let procedure = procedure(&names, config.this, has_links);
     session.begin(procedure, job, GUARDS_WITHIN, Vec::new())
 }
 
-/// Returns the steps. `this` is this node's position in `names`. Without `ends_stop`, the PBX stays stopped at the end.
-pub fn procedure(names: &[&str], this: usize, ends_stop: bool, has_links: bool) -> Procedure {
+/// Returns the steps. `this` is this node's position in `names`.
+pub fn procedure(names: &[&str], this: usize, has_links: bool) -> Procedure {
     let stop = vec![Key::Stop.to_string()];
     let is_active = Check::IsActive(names[this].to_owned());
-    let start = Action::Release(if ends_stop { stop.clone() } else { Vec::new() });
+    let start = Action::Release(stop.clone());
     let with_retries = |step| Step {
         retries: RETRIES,
         ..step
@@ -189,14 +184,7 @@ pub fn procedure(names: &[&str], this: usize, ends_stop: bool, has_links: bool) 
         with_retries(unlink(this)),
         with_retries(Step {
             effect: Effect::Starts,
-            ..Step::new(
-                if ends_stop {
-                    "Starting the PBX"
-                } else {
-                    "Leaving the PBX stopped, as it was"
-                },
-                [start],
-            )
+            ..Step::new("Starting the PBX", [start])
         }),
         on_peer((this + 1) % 3),
         on_peer((this + 2) % 3),

@@ -1,8 +1,7 @@
 //! `holdfast migrate`: takes a running PBX into the cluster.
 //!
 //! This file plans a migration, `steps` has the order of its steps, and `job` does the work. The *cut-over* is the part
-//! in which the PBX is stopped and its old directories are renamed. Release 0.2.0 kept no record of a migration, only a
-//! marker file with its directories, and a cut-over that it has begun is completed here too.
+//! in which the PBX is stopped and its old directories are renamed.
 
 mod conversion;
 mod job;
@@ -14,10 +13,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::server::comparison;
-use anyhow::{Context as _, Result, anyhow, ensure};
-use holdfast_cluster::procedure::files::OLD_MIGRATION_MARKER;
-use holdfast_cluster::server::old_data::aside;
-use holdfast_config::{Config, UnitControl, text};
+use anyhow::{Result, anyhow, ensure};
+use holdfast_config::{Config, UnitControl};
 use holdfast_health::status::words;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_system::escape;
@@ -73,48 +70,33 @@ impl Migration<'_> {
             return session.resume::<Job>(earlier);
         }
         let config = cx.config()?;
-        let (stage, is_begun) = stage(&config, data)?;
-        let discovered = if stage == Stage::Import && !is_begun {
-            (self.discover)()?
-        } else {
-            Vec::new()
-        };
-        let data = &data.with(discovered);
-        let request = match stage {
-            Stage::Finished => {
-                let name = data.names(Path::to_owned);
-                cx.say(&match session.has_waited {
-                    true => format!("The migration of {name} has ended; see `holdfast status`."),
-                    false => format!("The cluster already has {name}. Nothing was changed."),
-                });
-                return Ok(Ended::Unchanged);
-            }
-            Stage::Start => MigrateRequest {
-                text: text::read(&config.file)?,
-                ..MigrateRequest::default()
-            },
-            Stage::Import | Stage::Configure => (self.request)(data)?,
-        };
+        if stage(&config, data)? == Stage::Finished {
+            let name = data.names(Path::to_owned);
+            cx.say(&match session.has_waited {
+                true => format!("The migration of {name} has ended; see `holdfast status`."),
+                false => format!("The cluster already has {name}. Nothing was changed."),
+            });
+            return Ok(Ended::Unchanged);
+        }
+        let data = &data.with((self.discover)()?);
+        let request = (self.request)(data)?;
         let mut job = Job::new(data.clone(), &config, request, cx.is_confirmed || cx.is_dry_run);
         job.accept = self.accept;
         job.with_classes = self.with_classes.clone();
         job.unconfirmed_files = (self.unconfirmed_files)();
-        job.awaits_prerequisites = [!is_begun; 3];
+        job.awaits_prerequisites = [true; 3];
         job.discovered = data
             .directories()
             .iter()
             .filter(|directory| !self.data.directories().contains(directory))
             .cloned()
             .collect::<Vec<_>>();
-        let mut found = Vec::new();
-        if stage == Stage::Import {
-            cx.say(&format!("The cluster takes in {}.", data.names(Path::to_owned)));
-            found = self.survey(&config, &mut job, is_begun)?;
-            if cx.is_dry_run {
-                job.show_consequences(cx)?;
-                job.review_jobs(cx)?;
-                found.extend(job.failing_probe(cx)?);
-            }
+        cx.say(&format!("The cluster takes in {}.", data.names(Path::to_owned)));
+        let mut found = self.survey(&config, &mut job)?;
+        if cx.is_dry_run {
+            job.show_consequences(cx)?;
+            job.review_jobs(cx)?;
+            found.extend(job.failing_probe(cx)?);
         }
         let nodes = cluster::observe_all(cx)?;
         let plan = Plan {
@@ -124,23 +106,21 @@ impl Migration<'_> {
             new_timeout: self.new_timeout,
             moves_mount: matches!(data, Data::Mounted(_)),
             outdated: (0..3).filter(|&node| nodes[node].outdated.is_some()).collect(),
-            starts_pbx: is_begun || job.old.was_running(),
-            begun: is_begun.then_some(stage),
-            is_restarted: stage == Stage::Start && job.migration_of(cx, config.this)?.is_in_effect,
+            starts_pbx: job.old.was_running(),
         };
         session.begin(plan.procedure(), job, GUARDS_WITHIN, found)
     }
 
     /// Examines the running PBX and the owners of its data, stores the results in `job`, and returns the obstacles
     /// found.
-    fn survey(&self, config: &Config, job: &mut Job, is_begun: bool) -> Result<Vec<String>> {
+    fn survey(&self, config: &Config, job: &mut Job) -> Result<Vec<String>> {
         let directories = &job.data.directories().to_vec();
         let mut found = Vec::new();
         if config.never_serves() {
             found.push("this node has priority 0. Run the command on the server that runs the PBX".to_owned());
         }
         let units = holdfast_config::parse_without_keys(&config.file, &job.text)?.units;
-        match OldPbx::survey(&units, directories, (self.stop, self.start), is_begun) {
+        match OldPbx::survey(&units, directories, (self.stop, self.start)) {
             Ok(old) => job.old = old,
             Err(error) => {
                 job.old = OldPbx::unknown();
@@ -177,20 +157,16 @@ fn ensure_same(data: &Data, begun: &[impl AsRef<Path>], may_continue: bool) -> R
     Ok(())
 }
 
-/// Returns the stage at which a migration without a record begins, and whether release 0.2.0 has begun its cut-over.
-fn stage(config: &Config, data: &Data) -> Result<(Stage, bool)> {
-    let marker = config.file.with_file_name(OLD_MIGRATION_MARKER);
-    let begun = match marker.exists() {
-        true => text::read(&marker).with_context(|| format!("reading {}", escape::path(&marker)))?,
-        false => String::new(),
-    };
-    let begun: Vec<_> = begun.lines().map(Path::new).collect();
-    if begun.iter().any(|directory| aside(directory).exists()) {
-        ensure_same(data, &begun, true)?;
-    }
-    let facts = data.facts(config, begun.iter().eq(data.directories()));
-    let stage = facts
-        .stage()
-        .map_err(|why| anyhow!("cannot migrate {}: {why}", data.names(Path::to_owned)))?;
-    Ok((stage, facts.is_begun))
+/// Returns the stage at which a migration without a record begins.
+fn stage(config: &Config, data: &Data) -> Result<Stage> {
+    // Release 0.2.0 kept no record, only this file. The old data may be set aside already, so nothing may be imported.
+    let marker = config.file.with_file_name("migrating");
+    ensure!(
+        !marker.exists(),
+        "release 0.2.0 has left a migration unfinished. Finish it with release 0.5.0, or delete {} if you have undone \
+         it. Nothing was changed",
+        escape::path(&marker)
+    );
+    let stage = data.facts(config).stage();
+    stage.map_err(|why| anyhow!("cannot migrate {}: {why}", data.names(Path::to_owned)))
 }

@@ -15,8 +15,7 @@ use std::time::Duration;
 
 use holdfast_health::status::Key;
 
-use crate::migrate::Stage;
-use holdfast_cluster::procedure::runner::{Action, Check, Effect, Mark, Procedure, Step};
+use holdfast_cluster::procedure::runner::{Action, Check, Effect, Procedure, Step};
 
 /// Steps after the point of no return are tried again, because they may meet a daemon that is restarting.
 const RETRIES: usize = 5;
@@ -40,49 +39,13 @@ pub struct Plan<'a> {
     pub outdated: Vec<usize>,
     /// The PBX is started at the end. One that was not running stays stopped.
     pub starts_pbx: bool,
-    /// The stage that release 0.2.0 has reached, if it began this migration.
-    pub begun: Option<Stage>,
-    /// That release has also restarted this node with the new configuration, so the PBX may be serving already.
-    pub is_restarted: bool,
 }
 
 impl Plan<'_> {
     pub fn procedure(&self) -> Procedure {
-        let mut steps = Vec::new();
-        if self.begun.is_none() {
-            steps.extend(self.preparation());
-        }
-        let mut old = self.on_old_data();
-        let mut new = self.on_new_data();
-        // Release 0.2.0 has stopped the PBX but set nothing aside. The steps that have an undo count as begun, so that
-        // undoing the migration starts that PBX again.
-        for step in old
-            .iter_mut()
-            .filter(|step| self.begun == Some(Stage::Import) && !step.undo.is_empty())
-        {
-            step.mark = Mark::Begun;
-        }
-        // Release 0.2.0 has passed the point of no return. All steps count as done, except those that must be repeated.
-        if let Some(stage @ (Stage::Configure | Stage::Start)) = self.begun {
-            let is_redone = |step: &Step| match step.actions[..] {
-                // The operator may have ended the orders, and this node may be prepared only in part.
-                [Action::Give(_)] => !self.is_restarted,
-                [Action::Prepare(_) | Action::Configure] => stage == Stage::Configure,
-                [Action::EndImport | Action::Restart(_) | Action::Release(_)] => true,
-                _ => step.actions.is_empty(),
-            };
-            for step in old.iter_mut().chain(&mut new) {
-                if step.commits.is_some() {
-                    step.commits = Some(Check::Always);
-                    step.mark = Mark::Begun;
-                    step.guards = Vec::new();
-                }
-                if !is_redone(step) {
-                    step.mark = Mark::Done;
-                }
-            }
-        }
-        steps.extend(old.into_iter().chain(new));
+        let mut steps = self.preparation();
+        steps.extend(self.on_old_data());
+        steps.extend(self.on_new_data());
         // The operator needs to see only the steps that take long, or that callers notice.
         for step in &mut steps {
             let is_import = step.actions.contains(&Action::Import);
@@ -98,8 +61,8 @@ impl Plan<'_> {
 
     /// Returns the steps before the import.
     ///
-    /// A directory gets its class when it is created, so the classes must be in effect before the import. A daemon of
-    /// an older release needs a restart for that, so the outdated nodes are restarted first. New timers need a restart of
+    /// A directory gets its class when it is created, so the classes must be in effect before the import. The
+    /// outdated nodes are restarted first. New timers need a restart of
     /// every node, which callers do not notice while the PBX runs outside the cluster.
     fn preparation(&self) -> Vec<Step> {
         let own = self.names[self.this].to_owned();
@@ -161,7 +124,7 @@ impl Plan<'_> {
             Step::new("Estimating the downtime", [Action::Confirm, Action::SurveyOldPbx]),
             Step {
                 undo: vec![Action::Release(orders.clone())],
-                evidence: Some(Check::IsActive(self.names[self.this].to_owned())).filter(|_| self.begun.is_none()),
+                evidence: Some(Check::IsActive(self.names[self.this].to_owned())),
                 ..Step::new("Holding back the other nodes", [Action::Give(orders)])
             },
             super::own_jobs::guard_step(),

@@ -27,8 +27,6 @@ use super::certbot;
 use super::permit::{self, Permit};
 use crate::clock;
 
-/// The package's `postrm` creates this file when it disables the services for a release that cannot grant permits.
-const DOWNGRADED: &str = "/run/holdfast-downgraded";
 /// The text of `Template::ShutdownDelay`.
 ///
 /// At a shutdown, systemd stops all services at once, which would hang up the calls. This unit stops before them, and
@@ -79,7 +77,7 @@ impl DropIns {
     /// Brings the drop-ins up to date, and enables the services. With `guards_certbot`, certbot gets a drop-in too.
     /// This may wait for systemd.
     pub(crate) fn keep(&mut self, mount: &Path, wanted: &[Conditions], guards_certbot: bool) -> Result<()> {
-        if !super::is_booted() || Path::new(DOWNGRADED).exists() {
+        if !super::is_booted() {
             return Ok(());
         }
         // The first line tells this node's drop-ins from those of another agent on the same machine.

@@ -237,6 +237,7 @@ impl World {
             node: format!("n{number}"),
             role: node.role.into(),
             term: node.term,
+            role_epoch: Some(node.term),
             lease_until_ms: if is_active { now + LEASE_MS } else { 0 },
             grace_until_ms: node.deadline.as_ref().map_or(0, |deadline| deadline.0),
             hold_ms: 60_000,
