@@ -14,12 +14,12 @@ use holdfast_cluster::procedure::files::Files;
 use holdfast_cluster::procedure::job::Job;
 use holdfast_cluster::procedure::{Context, drill, restart, unfinished, upgrade};
 use holdfast_cluster::terminal::target::Target;
-use holdfast_setup::procedures::{join, leave, migrate, setup};
+use holdfast_setup::procedures::{join, leave, migrate, setup, update};
 
 type Run = fn(&Command, &Context<'_>, &Files) -> Result<()>;
 
 /// Every kind of procedure, by the name of its record.
-const KINDS: [(&str, Run); 9] = [
+const KINDS: [(&str, Run); 10] = [
     (backups::NAME, Command::run_on::<backups::Job>),
     (drill::NAME, Command::run_on::<drill::Tour>),
     (join::NAME, Command::run_on::<join::Job>),
@@ -28,6 +28,7 @@ const KINDS: [(&str, Run); 9] = [
     (restart::NAME, Command::run_on::<restart::Job>),
     (restore::NAME, Command::run_on::<restore::Job>),
     (setup::NAME, Command::run_on::<setup::Job>),
+    (update::NAME, Command::run_on::<update::Job>),
     (upgrade::NAME, Command::run_on::<upgrade::Job>),
 ];
 

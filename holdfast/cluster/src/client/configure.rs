@@ -7,6 +7,21 @@ use holdfast_proto::configure::ApplyAnswer;
 /// The time limit for applying a configuration. The daemon waits up to ten minutes for units that must stop.
 pub const WITHIN: Duration = Duration::from_secs(12 * 60);
 
+/// Returns a line for each error and new warning that a node has found in the configuration.
+pub fn findings(answer: &ApplyAnswer) -> Vec<String> {
+    let mut lines = Vec::new();
+    for node in &answer.nodes {
+        for finding in node.prepared.iter().flat_map(|prepared| &prepared.findings) {
+            lines.push(format!(
+                "{}: {}",
+                node.node,
+                holdfast_system::escape::printable(finding)
+            ));
+        }
+    }
+    lines
+}
+
 /// Returns a line for each failure, and then one about the state in which that leaves the nodes. The list is empty
 /// after a success.
 pub fn problems(answer: &ApplyAnswer) -> Vec<String> {

@@ -226,17 +226,21 @@ pub fn switch(cx: &Context<'_>, to: &str, wanted: impl Fn(&str) -> bool) -> Resu
     })
 }
 
+pub async fn request_apply(cx: &Context<'_>, request: ApplyRequest) -> Result<ApplyAnswer> {
+    let daemon = cx.daemon().await?;
+    let mut client = CoordinatorClient::new(daemon.channel()).max_decoding_message_size(DIFF_BYTES_MAX);
+    Ok(daemon.answer(configure::WITHIN, client.apply(request)).await?)
+}
+
 /// Applies a configuration despite its warnings, which the guards have dealt with.
 pub async fn apply(cx: &Context<'_>, text: &str, dry_run: bool) -> Result<()> {
-    let daemon = cx.daemon().await?;
     let request = ApplyRequest {
         text: Some(text.to_owned()),
         dry_run,
         force: true,
         of_procedure: true,
     };
-    let mut client = CoordinatorClient::new(daemon.channel()).max_decoding_message_size(DIFF_BYTES_MAX);
-    let answer: ApplyAnswer = daemon.answer(configure::WITHIN, client.apply(request)).await?;
+    let answer = request_apply(cx, request).await?;
     let problems = configure::problems(&answer);
     ensure!(
         answer.committed || problems.is_empty(),

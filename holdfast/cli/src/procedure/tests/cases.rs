@@ -11,7 +11,7 @@ use holdfast_backup::procedures::{backups, restore};
 use holdfast_cluster::procedure::drill::Tour;
 use holdfast_cluster::procedure::runner::Procedure;
 use holdfast_cluster::procedure::{restart, upgrade};
-use holdfast_setup::procedures::{join, leave, migrate, setup};
+use holdfast_setup::procedures::{join, leave, migrate, setup, update};
 
 pub(super) struct Case {
     pub name: &'static str,
@@ -114,6 +114,12 @@ pub(super) fn cases() -> Vec<Case> {
         },
         is_complete: |model| !model.has_marker && !model.is_half_restored,
     };
+    let updating = |name, interrupts| Case {
+        name,
+        procedure: update::procedure(true, interrupts),
+        model: serving_cluster(),
+        is_complete: |model| model.has_new_units && model.nodes.iter().all(|node| node.has_new_scripts),
+    };
     let all = [
         migration("migrate", true),
         migration_with("migrate, with another mount point", true, true),
@@ -152,6 +158,8 @@ pub(super) fn cases() -> Vec<Case> {
             model: serving_cluster(),
             is_complete: |model| model.has_new_images,
         },
+        updating("config update", false),
+        updating("config update, with a restart", true),
         Case {
             name: "join",
             procedure: join::procedure(),

@@ -125,6 +125,13 @@ fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Promise {
         );
     }
     check(serves_or_is_told_not_to(&model), "the PBX stays down")?;
+    check(
+        model
+            .nodes
+            .iter()
+            .all(|node| node.has_new_scripts == model.has_new_units),
+        "the scripts and the units are of different versions",
+    )?;
     check(!model.has_marker, "the restore stays unfinished")?;
     check(
         model.old_is_enabled || !model.old_runs,
@@ -324,7 +331,15 @@ fn a_broken_pbx_can_be_restored() {
 #[test]
 fn the_model_notices_each_undo_that_is_left_out() {
     let mut mutations = 0;
-    for name in ["leave", "migrate", "restore", "pbx restart", "setup", "join"] {
+    for name in [
+        "leave",
+        "migrate",
+        "restore",
+        "pbx restart",
+        "setup",
+        "join",
+        "config update",
+    ] {
         let mut case = case(name);
         for step in 0..case.procedure.steps.len() {
             for index in 0..case.procedure.steps[step].undo.len() {
@@ -340,7 +355,7 @@ fn the_model_notices_each_undo_that_is_left_out() {
             }
         }
     }
-    assert_eq!(mutations, 11);
+    assert_eq!(mutations, 12);
 }
 
 #[test]

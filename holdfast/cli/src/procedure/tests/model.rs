@@ -25,6 +25,7 @@ pub(super) struct Node {
     pub has_units: bool,
     pub is_unlinked: bool,
     pub backs_up: bool,
+    pub has_new_scripts: bool,
     /// Holdfast no longer runs there.
     pub is_out: bool,
 }
@@ -57,6 +58,8 @@ pub(super) struct Model {
     pub hides_that_it_cannot_start: bool,
     pub has_been_stopped: bool,
     pub has_new_images: bool,
+    /// The configuration has the units of the profile's new version.
+    pub has_new_units: bool,
 
     pub has_old_pbx: bool,
     pub old_runs: bool,
@@ -252,6 +255,13 @@ impl Model {
                 };
                 self.has_marker = *action == Action::MarkRestore || (only_half && self.has_marker);
             }
+            Action::InstallProfileFiles | Action::RestoreProfileFiles => {
+                let reached = self.nodes.iter_mut().take(if only_half { 1 } else { 3 });
+                for node in reached.filter(|node| !node.is_down) {
+                    node.has_new_scripts = *action == Action::InstallProfileFiles;
+                }
+                ensure!(self.nodes.iter().all(|node| !node.is_down), "a node is down");
+            }
             _ if only_half => {}
 
             Action::Give(keys) | Action::Release(keys) => {
@@ -365,6 +375,10 @@ impl Model {
                 ensure!(self.has_quorum() && !self.cluster_serves(), "the daemon refuses");
                 self.has_new_images = true;
             }
+            Action::ApplyProfile => {
+                ensure!(self.has_quorum(), "there is no quorum");
+                self.has_new_units = true;
+            }
             Action::ApplyClasses => self.nodes.iter_mut().for_each(|node| node.is_outdated = true),
             Action::Confirm
             | Action::StartStandIn
@@ -403,6 +417,7 @@ impl Model {
             Check::Working => self.serves(),
             Check::CanStart => !self.cannot_start || self.hides_that_it_cannot_start || !self.serves(),
             Check::EditsAreAccepted => self.has_new_images,
+            Check::ConfigurationHasChanged => self.has_new_units,
             Check::NoMaintenance => !self.has_order(&Key::Maintenance.to_string()),
             Check::DataIsUnused => !self.old_runs,
             Check::OldPbxRuns => self.old_runs,

@@ -358,7 +358,7 @@ impl<'a> Runner<'a> {
             let title = format!("{} (step {} of {total}).", step.title, index + 1);
             if step.is_minor {
                 self.system.say_briefly(&title);
-            } else {
+            } else if !step.is_silent {
                 self.system.say(&title);
             }
             step.actions.iter().try_for_each(|action| self.system.act(action))?;

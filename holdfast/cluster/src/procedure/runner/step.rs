@@ -85,6 +85,12 @@ pub enum Action {
     /// Records the images that the edited compose files name as those of the data.
     AcceptEdits,
 
+    /// Gives all nodes the files of a profile's new version.
+    InstallProfileFiles,
+    RestoreProfileFiles,
+    /// Applies the configuration that has the profile's new units.
+    ApplyProfile,
+
     /// Copies the data out of the mount. With `true`, this is the final pass, which leaves the mount read-only.
     CopyOut(bool),
     /// Makes the mount writable again after the final pass.
@@ -119,7 +125,15 @@ impl Action {
         use Action::*;
         matches!(
             self,
-            Confirm | SwitchTo(_) | SwitchFrom(_) | AwaitIdle | Provision(_) | Drill | StartServices | Enrol
+            Confirm
+                | SwitchTo(_)
+                | SwitchFrom(_)
+                | AwaitIdle
+                | Provision(_)
+                | Drill
+                | StartServices
+                | Enrol
+                | ApplyProfile
         )
     }
 }
@@ -157,6 +171,8 @@ pub enum Check {
     Serving,
     /// `Action::AcceptEdits` has recorded at least the first of the new images.
     EditsAreAccepted,
+    /// This node no longer has the configuration from before the update of its profile.
+    ConfigurationHasChanged,
 
     /// The node's own checks find no obstacle to the migration.
     AcceptsMigration(usize),
@@ -241,6 +257,8 @@ pub struct Step {
     /// A terminal shows the title only while the step is under way.
     #[serde(default)]
     pub is_minor: bool,
+    /// Only status shows the title, because the command has its own report.
+    pub is_silent: bool,
     /// The step's result may be lost while no process runs the procedure; for example, a reboot may start a stopped
     /// PBX. Before the point of no return, a later run therefore repeats the step.
     pub is_volatile: bool,

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use crate::install;
 use crate::server::preflight::network::is_local;
 use clap::Args;
-use holdfast_cluster::client::configure::{WITHIN, problems};
+use holdfast_cluster::client::configure::{WITHIN, findings, problems};
 use holdfast_cluster::client::idle::Interrupts;
 use holdfast_cluster::error::{Error, Result};
 use holdfast_config::{Config, settings, text};
@@ -104,29 +104,30 @@ impl Apply {
             daemon.answer(WITHIN, client.apply(request)).await
         })?;
         let problems = problems(&answer);
-        for node in &answer.nodes {
-            for finding in node.prepared.iter().flat_map(|prepared| &prepared.findings) {
-                complain(&format!("{}: {}", node.node, printable(finding)));
-            }
-        }
+        findings(&answer).iter().for_each(|finding| complain(finding));
         if shows_changes && (answer.committed || problems.is_empty()) {
             print(&report(&answer))?;
         }
         for problem in &problems {
             complain(&printable(problem));
         }
-        if answer.committed
-            && let Err(error) = holdfast_recordings::commands::retention::Retention::after_apply(self.target, self.yes)
-        {
-            complain(&printable(&format!(
-                "The configuration is applied. About the deletion of recordings: {error:#}"
-            )));
+        if answer.committed {
+            confirm_retention(self.target, self.yes);
         }
         Ok(if problems.is_empty() {
             ExitCode::SUCCESS
         } else {
             ExitCode::FAILURE
         })
+    }
+}
+
+/// Asks for the confirmation of the rules that delete more recordings than before. A failure is only reported.
+pub(super) fn confirm_retention(target: Target, yes: bool) {
+    if let Err(error) = holdfast_recordings::commands::retention::Retention::after_apply(target, yes) {
+        complain(&printable(&format!(
+            "The configuration is applied. About the deletion of recordings: {error:#}"
+        )));
     }
 }
 

@@ -5,7 +5,6 @@
 //! installed copy of it. The *record* holds the profile as the site last got it, which tells the operator's edits from
 //! the profile's changes.
 
-mod install;
 mod paths;
 
 use std::collections::BTreeMap;
@@ -13,22 +12,25 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use crate::procedures::migrate::{NAME, add_directories};
+use crate::procedures::update::{File, Job};
 use crate::profile::Profile as Definition;
 use crate::profile::update::{self, Difference, Site};
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
+use holdfast_cluster::client::nodes::Nodes;
 use holdfast_cluster::server::profiles::{RECORD_FILE, Record};
 use holdfast_config::{Config, Unit, defaults, edit, text};
 use holdfast_health::status::words;
 use holdfast_proto::control::SharedFile;
 use holdfast_system::escape::{self, printable};
 
-use self::install::with_contents;
+use super::apply::confirm_retention;
 use super::status_for_change;
 use crate::commands::init::{Placeholders, Profile};
 use holdfast_cluster::commands::screen::{Flags, Screen};
 use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::question;
+use holdfast_cluster::terminal::target::{self, Target};
 
 /// Give the site the units and scripts of the installed package's profile, on the active node
 ///
@@ -105,12 +107,13 @@ impl UpdateProfile {
         // Decide and check everything first. Nothing is changed before the confirmation below.
         let plan = self.plan(&config, &site, &profile, &wanted)?;
         let files = with_contents(&profile.files(&fill), &plan.files);
-        install::ensure_no_edit_is_lost(&config, &site, &files)?;
+        ensure_no_edit_is_lost(&config, &site, &files)?;
         let changes_config = plan.future.units != config.units || plan.future.classes != config.classes;
         let has_changes = changes_config || plan.files != site.files;
+        let restarted = restarted_units(&config, &plan.future);
         if has_changes || !plan.directories.is_empty() {
             check_probes(&config, &site, &plan, &files)?;
-            describe_effect(&config, &plan.future, &plan.directories)?;
+            describe_effect(&restarted, &plan.directories)?;
         } else if plan.declined == 0 {
             say(&nothing)?;
         }
@@ -124,12 +127,19 @@ impl UpdateProfile {
             !has_changes || self.yes || question::confirm("Make these changes on all nodes?")?,
             "the changes were not confirmed. Nothing was changed"
         );
-        install::install(&config, &site, &files, changes_config.then(|| plan.text.clone()))?;
+        let interrupts = restarted.iter().any(|unit| unit.critical);
+        install(
+            &config,
+            &site,
+            &files,
+            changes_config.then(|| plan.text.clone()),
+            interrupts,
+        )?;
         if !plan.directories.is_empty() {
             self.take_in(&config, plan.directories.clone())?;
         }
         // The record comes last, so that an interrupted update is simply repeated.
-        install::record(&config, &wanted)?;
+        write_record(&config, &wanted)?;
         if has_changes {
             say(&format!(
                 "The site has the profile {}. A unit that keeps running uses new scripts and settings from its next start. \
@@ -269,6 +279,64 @@ impl UpdateProfile {
     }
 }
 
+/// Returns those of the files that have an entry in `contents`, with that text.
+fn with_contents(files: &[SharedFile], contents: &BTreeMap<String, String>) -> Vec<SharedFile> {
+    let replace = |file: &SharedFile| {
+        Some(SharedFile {
+            contents: contents.get(&file.path)?.clone().into(),
+            ..file.clone()
+        })
+    };
+    files.iter().filter_map(replace).collect()
+}
+
+/// Refuses to overwrite an edit that only a standby has, such as one from the time when that node was active.
+fn ensure_no_edit_is_lost(config: &Config, site: &Site, files: &[SharedFile]) -> Result<()> {
+    let mut versions = with_contents(files, &site.files);
+    versions.extend_from_slice(files);
+    for node in (0..config.cluster.nodes.len()).filter(|node| *node != config.this) {
+        let checked = target::run(Nodes(config).ensure_known_files(node, versions.clone()));
+        checked.map_err(|error| anyhow!("{error:#}. Nothing was changed"))?;
+    }
+    Ok(())
+}
+
+/// Installs the files on all nodes, and then applies the configuration `text` if there is one.
+fn install(config: &Config, site: &Site, files: &[SharedFile], text: Option<String>, interrupts: bool) -> Result<()> {
+    let stored = |file: &SharedFile| File {
+        path: file.path.clone(),
+        mode: file.mode,
+        contents: String::from_utf8_lossy(&file.contents).into_owned(),
+        previous: site.files.get(&file.path).cloned(),
+    };
+    let changes_config = text.is_some();
+    let job = Job {
+        files: files.iter().map(stored).collect(),
+        previous: site.config.clone(),
+        text,
+    };
+    // A process has one handler for Ctrl-C, which `take_in` needs. Here the signal ends the process, and the daemon
+    // takes the procedure over.
+    let screen = Screen::default();
+    let context = screen.bare_context(config.file.clone(), config.socket.clone(), Flags::default())?;
+    job.run(&context, interrupts)?;
+    if changes_config {
+        confirm_retention(Target::of(config), false);
+    }
+    Ok(())
+}
+
+/// Writes the record of the installed profile on all nodes. This node comes last, so that a repeated command finds the
+/// earlier record here until all nodes have the new one.
+fn write_record(config: &Config, record: &Record) -> Result<()> {
+    let count = config.cluster.nodes.len();
+    for step in 1..=count {
+        let node = (config.this + step) % count;
+        target::run(Nodes(config).replace_files(node, vec![record.to_file()]))?;
+    }
+    Ok(())
+}
+
 fn show(difference: &Difference) -> Result<()> {
     let colon = if difference.lines.is_empty() { "." } else { ":" };
     say(&printable(&format!("{}{colon}", difference.subject)))?;
@@ -361,13 +429,16 @@ fn check_probes(config: &Config, site: &Site, plan: &Plan, files: &[SharedFile])
     Ok(())
 }
 
-/// Prints what the update restarts, and whether that interrupts calls.
-fn describe_effect(config: &Config, future: &Config, directories: &[PathBuf]) -> Result<()> {
+fn restarted_units<'a>(config: &'a Config, future: &Config) -> Vec<&'a Unit> {
     let is_restarted = |unit: &&Unit| {
         let mut successors = future.units.iter().filter(|new| new.name == unit.name);
         successors.any(|new| unit.needs_restart_for(new))
     };
-    let restarted: Vec<&Unit> = config.units.iter().filter(is_restarted).collect();
+    config.units.iter().filter(is_restarted).collect()
+}
+
+/// Prints what the update restarts, and whether that interrupts calls.
+fn describe_effect(restarted: &[&Unit], directories: &[PathBuf]) -> Result<()> {
     if !restarted.is_empty() {
         let names: Vec<&str> = restarted.iter().map(|unit| unit.name.as_str()).collect();
         say(&format!("This restarts {}.", words::list(&names)))?;
