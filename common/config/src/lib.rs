@@ -71,7 +71,8 @@ pub use priority::Priorities;
 pub use render::render;
 pub use review::{Finding, Review, Severity};
 pub use schema::keys;
-pub use units::{units_fingerprint, units_summary};
+pub use summary::units_summary;
+pub use units::units_fingerprint;
 pub use vip::{ReachTarget, VIPS_MAX, is_routed, renew_min_lease_limit};
 
 /// Reads and checks a node's configuration, with the certificate and the key that it names.

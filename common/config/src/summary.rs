@@ -1,13 +1,13 @@
 //! A summary of the settings in effect that must be the same on all three nodes. A node that has another VIP or lacks a
 //! unit could take over the active role and then serve no clients.
+//!
+//! Every status carries this summary, and nodes of different releases compare its texts, so they must not change.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use crate::defaults::MIB;
-use crate::{Config, Floors, Timers, units_summary};
-
-const NONE: &str = "none";
+use crate::{Config, Floors, Timers, Unit, UnitControl};
 
 /// Returns the summary of each section by its name, in the terms of the configuration file. Paths and interfaces that
 /// are specific to this machine are left out.
@@ -15,30 +15,36 @@ const NONE: &str = "none";
 /// A name gets a new number after a slash when a default of its section changes. Nodes of two releases would otherwise
 /// report a difference between equal files, and `differences` skips a name that only one of them has.
 pub fn settings(config: &Config) -> HashMap<String, String> {
-    let vip = config.vip.as_ref();
+    let vip = config.vip.iter().map(|vip| format!("{}/{}", vip.address, vip.prefix));
+    let classes = config
+        .classes
+        .iter()
+        .map(|rule| format!("{} {}", rule.path.display(), rule.class));
     let all = [
-        ("vip", vip.map(|vip| format!("{}/{}", vip.address, vip.prefix))),
-        ("vip.additional_addresses", list(additional_vips(config).into_iter())),
-        ("unit", Some(units_summary(&config.units))),
-        (
-            "classes",
-            list(
-                config
-                    .classes
-                    .iter()
-                    .map(|rule| format!("{} {}", rule.path.display(), rule.class)),
-            ),
-        ),
-        ("cluster", Some(priorities(config))),
-        ("floors/2", Some(floors(config.floors))),
-        ("timers/2", Some(timers(&config.timers))),
+        ("vip", list(vip)),
+        ("vip.additional_addresses", list(additional_vips(config))),
+        ("unit", units_summary(&config.units)),
+        ("classes", list(classes)),
+        ("cluster", priorities(config)),
+        ("floors/2", floors(config.floors)),
+        ("timers/2", timers(&config.timers)),
     ];
-    let summaries = all.map(|(name, value)| (name.to_owned(), value.unwrap_or_else(|| NONE.into())));
-    summaries.into_iter().collect()
+    all.map(|(name, value)| (name.to_owned(), value)).into()
+}
+
+/// Returns the names and kinds of the units. Commands and paths are left out.
+pub fn units_summary(units: &[Unit]) -> String {
+    list(units.iter().map(|unit| match &unit.control {
+        UnitControl::Systemd { unit: file } if *file == unit.name => unit.name.clone(),
+        UnitControl::Systemd { unit: file } => format!("{} ({file})", unit.name),
+        UnitControl::Command { .. } => format!("{} (commands)", unit.name),
+        UnitControl::Compose(_) => format!("{} (compose)", unit.name),
+        UnitControl::Ocf(ocf) => format!("{} (ocf:{}:{})", unit.name, ocf.provider, ocf.agent),
+    }))
 }
 
 /// Describes the nodes' priorities and the failback.
-pub fn priorities(config: &Config) -> String {
+fn priorities(config: &Config) -> String {
     let nodes = config.cluster.nodes.iter().zip(config.priorities.of_nodes);
     let nodes = Vec::from_iter(nodes.map(|(node, priority)| format!("{}={priority}", node.name))).join(" ");
     let nodes = nodes
@@ -59,10 +65,14 @@ pub fn additional_vips(config: &Config) -> Vec<String> {
     additional.map(ToString::to_string).collect()
 }
 
-/// Joins the words in their given order. Returns `None` if there are none.
-fn list(words: impl Iterator<Item = String>) -> Option<String> {
-    let words: Vec<String> = words.collect();
-    (!words.is_empty()).then(|| words.join(", "))
+/// Joins the words in their given order.
+fn list(words: impl IntoIterator<Item = String>) -> String {
+    let words = Vec::from_iter(words);
+    if words.is_empty() {
+        "none".to_owned()
+    } else {
+        words.join(", ")
+    }
 }
 
 fn floors(floors: Floors) -> String {

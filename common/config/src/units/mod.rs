@@ -1,7 +1,7 @@
 //! Checks the `[[unit]]` tables: the parts of the PBX, their order and their restart policy.
 
 mod control;
-mod digest;
+mod fingerprint;
 mod probes;
 
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use crate::document::{Document, shorten};
 use crate::limits::{DIRECTORIES_MAX, UNITS_MAX};
 use crate::{Unit, UnitControl, raw};
 
-pub use digest::{units_fingerprint, units_summary};
+pub use fingerprint::units_fingerprint;
 pub(crate) use probes::sip_target;
 
 const HOUR_MS: u64 = 3_600_000;

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use holdfast_config::summary;
+use holdfast_config::{Config, summary};
 use holdfast_proto::control::{AgentReport, UnitsConfig};
 use holdfast_system::clock::unix_ms;
 use tokio::sync::watch;
@@ -53,32 +53,22 @@ impl super::AgentLink {
     /// Returns the settings in effect that must be equal on all nodes, by their name. Status compares them with those
     /// of the peers.
     pub(crate) fn settings(&self) -> HashMap<String, String> {
-        // Begin with the configuration that the daemon runs with. Then replace the settings that a reload can change
-        // with their current values.
-        let mut settings = summary::settings(&holdfast_config::Config {
-            classes: self.local.live.current().config.classes.clone(),
-            ..holdfast_config::Config::clone(&self.local.running())
+        // A reload changes some of the settings with which the daemon has started.
+        let current = self.local.live.current();
+        let recordings = &current.config.recordings;
+        let mut settings = summary::settings(&Config {
+            classes: current.config.classes.clone(),
+            priorities: current.config.priorities,
+            ..Config::clone(&self.local.running())
         });
-        let write_behind = self.local.live.current().config.recordings.write_behind;
-        settings.insert("recordings.write_behind".to_owned(), write_behind.to_string());
-        let keep_for = self
-            .local
-            .live
-            .current()
-            .config
-            .recordings
-            .archive
-            .as_ref()
-            .and_then(|archive| archive.keep_for);
+        let keep_for = recordings.archive.as_ref().and_then(|archive| archive.keep_for);
+        let keep_for = keep_for.map_or("none".to_owned(), |period| format!("{} s", period.as_secs()));
+        settings.insert("archive.keep_for".to_owned(), keep_for);
         settings.insert(
-            "archive.keep_for".to_owned(),
-            keep_for.map_or("none".to_owned(), |period| format!("{} s", period.as_secs())),
+            "recordings.write_behind".to_owned(),
+            recordings.write_behind.to_string(),
         );
-        settings.insert(
-            "cluster".to_owned(),
-            summary::priorities(&self.local.live.current().config),
-        );
-        settings.extend(self.local.live.current().fingerprints.clone());
+        settings.extend(current.fingerprints.clone());
         settings.extend(self.units_config().map(|units| ("unit".to_owned(), units.summary)));
         settings
     }

@@ -1,8 +1,8 @@
-//! Short forms of the `[[unit]]` sections, for comparing them between processes and between nodes.
+//! A short form of the `[[unit]]` sections, for comparing them between the processes of one node.
 
 use std::collections::BTreeMap;
 
-use crate::{Unit, UnitControl};
+use crate::Unit;
 
 /// Returns a hash of every setting of every unit. Comments and layout do not affect it.
 ///
@@ -25,22 +25,4 @@ fn released_text(unit: &Unit) -> String {
         &format!(", probes: {:?}, health_every", unit.probes),
         &format!(", health: {first:?}, more_health: {more:?}, probe_services: {services:?}, health_every"),
     )
-}
-
-/// Returns the names and kinds of the units, which must be equal on all nodes. Commands and paths are left out.
-pub fn units_summary(units: &[Unit]) -> String {
-    if units.is_empty() {
-        return "none".to_owned();
-    }
-    units.iter().map(describe).collect::<Vec<_>>().join(", ")
-}
-
-fn describe(unit: &Unit) -> String {
-    match &unit.control {
-        UnitControl::Systemd { unit: file } if *file == unit.name => unit.name.clone(),
-        UnitControl::Systemd { unit: file } => format!("{} ({file})", unit.name),
-        UnitControl::Command { .. } => format!("{} (commands)", unit.name),
-        UnitControl::Compose(_) => format!("{} (compose)", unit.name),
-        UnitControl::Ocf(ocf) => format!("{} (ocf:{}:{})", unit.name, ocf.provider, ocf.agent),
-    }
 }
