@@ -4,7 +4,7 @@
 use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, Role};
 
-use crate::catalog::{Finding, Rule};
+use crate::catalog::{Finding, Kind, Rule};
 use crate::status::agent_report::findings_of;
 use crate::status::view::{Cluster, Node};
 
@@ -20,7 +20,7 @@ pub enum Outage {
     VipSilent,
     /// Only the phones on the node's own network reach the VIP.
     OwnNetworkOnly,
-    /// vip-agent has given up although no unit has failed, so something on the way to the phones does not work.
+    /// The interface of a VIP has no link, or vip-agent has given up although no unit has failed.
     VipFailed,
     /// A critical unit is not healthy.
     UnitDown,
@@ -48,11 +48,12 @@ pub fn outages(cluster: &Cluster<'_>, node: &Node<'_>) -> Vec<Outage> {
         // During maintenance the agent does not give up for a failed network check, so its findings count too.
         let findings = findings_of(agent);
         let awaits_witness = agent.reach.as_ref().is_some_and(|reach| reach.awaits_witness);
+        let lacks_link = node.problem(Kind::VipLinkDown).is_some();
         checks.extend([
             (Outage::VipNotHeld, !cluster.status.vip.is_empty() && !agent.vip_held),
             (Outage::VipSilent, findings.any(Rule::SilencesVip)),
             (Outage::OwnNetworkOnly, findings.contains(Finding::GatewayUnreachable)),
-            (Outage::VipFailed, agent.gives_up && !agent.pbx_failed),
+            (Outage::VipFailed, lacks_link || (agent.gives_up && !agent.pbx_failed)),
             (Outage::UnitDown, agent.pbx_failed || !units_are_healthy(agent)),
             (Outage::Unconfirmed, awaits_witness),
         ]);
