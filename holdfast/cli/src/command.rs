@@ -13,7 +13,8 @@ use holdfast_cluster::terminal::target::Target;
 use holdfast_daemon::check::command::Check;
 use holdfast_daemon::repair::command::Scrub;
 use holdfast_monitoring::commands::{health, status};
-use holdfast_setup::commands::{configure, doctor, export, import, init, node, recover, validate};
+use holdfast_setup::commands::{configure, doctor, import, init, node, recover, validate};
+use holdfast_setup::export;
 
 const HELP: &str = "\
 Examples:

@@ -1,5 +1,6 @@
 //! The cluster's CA, and the certificates that it signs.
 
+use crate::paths::file_error;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PublicKeyData, SanType,
@@ -55,11 +56,8 @@ impl Authority {
         let read = |name: &str| {
             let path = directory.join(name);
             let text = holdfast_config::text::read_pem(&path);
-            text.map_err(|source| Error::File {
-                what: "--ca must name the directory `ca` that `holdfast init` created; cannot read",
-                path,
-                source,
-            })
+            let what = "--ca must name the directory `ca` that `holdfast init` created; cannot read";
+            text.map_err(|source| file_error(what, &path, source))
         };
         let certificate = read("ca.pem")?;
         let key = read("ca.key")?;
@@ -88,13 +86,8 @@ impl Authority {
     }
 
     /// Creates a node's key and certificate. It is valid for both ends of a connection, because each node is both a
-    /// server and a client of the others.
-    pub fn certify(&self, node: &str) -> Result<Pair> {
-        self.certify_at(node, &[])
-    }
-
-    /// Like `certify`. HTTPS clients can also verify the certificate by these addresses.
-    pub fn certify_at(&self, node: &str, addresses: &[IpAddr]) -> Result<Pair> {
+    /// server and a client of the others. HTTPS clients can also verify it by the `addresses`.
+    pub fn certify(&self, node: &str, addresses: &[IpAddr]) -> Result<Pair> {
         self.certify_for(node, addresses, Duration::days(VALID_DAYS))
     }
 

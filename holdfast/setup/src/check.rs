@@ -39,6 +39,7 @@ const ASIDE: &str = "set-aside";
 /// The most problems that are described. Further ones are only counted.
 const SHOWN: u64 = 200;
 
+#[derive(Default)]
 pub struct Checked {
     /// The log index as of which the store was checked.
     pub at: LogIndex,
@@ -80,25 +81,13 @@ fn check<D: Disk, M: Meta>(
         repair,
         quiet,
         observer,
-        at: LogIndex::ZERO,
         uncertain_files: HashSet::new(),
-        found: Vec::new(),
-        problems: 0,
-        repaired: 0,
-        keys: 0,
         keys_total: opened.store.meta.count()?,
-        bytes: 0,
+        checked: Checked::default(),
     };
     checker.check_all()?;
     observer.clear_progress();
-    Ok(Checked {
-        at: checker.at,
-        keys: checker.keys,
-        bytes: checker.bytes,
-        problems: checker.problems,
-        repaired: checker.repaired,
-        found: checker.found,
-    })
+    Ok(checker.checked)
 }
 
 /// Reports whose store the directory has.
@@ -129,34 +118,28 @@ struct Checker<'a, D: Disk, M: Meta> {
     /// True if the caller prints one report at the end, so problems are not reported when they are found.
     quiet: bool,
     observer: &'a dyn Observer,
-    at: LogIndex,
-    /// The files that log entries after `at` change. Those entries are not known to be committed but may have been
-    /// applied, so the right content of these files is unknown.
+    /// The files that log entries after `checked.at` change. Those entries are not known to be committed but may have
+    /// been applied, so the right content of these files is unknown.
     uncertain_files: HashSet<Ino>,
-    found: Vec<String>,
-    /// The number of problems, including the repaired ones.
-    problems: u64,
-    repaired: u64,
-    keys: u64,
     keys_total: u64,
-    bytes: u64,
+    checked: Checked,
 }
 
 impl<D: Disk, M: Meta> Report for Checker<'_, D, M> {
     fn wrong(&mut self, what: String) {
-        self.problems += 1;
-        if self.problems > SHOWN {
+        self.checked.problems += 1;
+        if self.checked.problems > SHOWN {
             return;
         }
         if !self.quiet {
             self.observer.note(&what);
         }
-        self.found.push(what);
+        self.checked.found.push(what);
     }
 
     fn keys(&mut self, count: u64) {
-        self.keys += count;
-        if self.keys.is_multiple_of(4096) {
+        self.checked.keys += count;
+        if self.checked.keys.is_multiple_of(4096) {
             self.show_progress("metadata");
         }
     }
@@ -164,14 +147,14 @@ impl<D: Disk, M: Meta> Report for Checker<'_, D, M> {
 
 impl<D: Disk, M: Meta> Checker<'_, D, M> {
     fn show_progress(&self, what: &str) {
-        let total = self.keys_total.max(self.keys);
+        let total = self.keys_total.max(self.checked.keys);
         self.observer.progress(
             0,
             0,
             format!(
                 "{what}: {} of about {total} keys, {} of data",
-                self.keys,
-                bytes(self.bytes)
+                self.checked.keys,
+                bytes(self.checked.bytes)
             ),
         );
     }
@@ -208,21 +191,21 @@ impl<D: Disk, M: Meta> Checker<'_, D, M> {
         if !self.repair {
             applier.replay(&log.reader(), recovered.last)?;
         }
-        self.at = self.opened.store.applied();
+        self.checked.at = self.opened.store.applied();
         let consistent_from = self.opened.identity.joined;
-        if self.at < consistent_from {
+        if self.checked.at < consistent_from {
             bail!(
                 "this store was resynced and is consistent only from log entry {consistent_from}, but its log can be \
                  applied only up to {}; start the daemon and let it catch up first",
-                self.at
+                self.checked.at
             );
         }
-        self.uncertain_files = files_changed_after(self.opened, self.at)?;
-        if self.at < recovered.last {
+        self.uncertain_files = files_changed_after(self.opened, self.checked.at)?;
+        if self.checked.at < recovered.last {
             self.observer.note(&format!(
                 "checking as of log entry {}; later entries may be uncommitted, so the data of {} that they change \
                  is not verified",
-                self.at,
+                self.checked.at,
                 count(self.uncertain_files.len() as u64, "file")
             ));
         }
@@ -267,12 +250,12 @@ impl<D: Disk, M: Meta> Checker<'_, D, M> {
     /// Reads all data and verifies its checksums.
     fn check_blocks(&mut self) -> Result<(), StoreError> {
         let mut from = Some(bytes::Bytes::new());
-        self.keys = 0;
+        self.checked.keys = 0;
         while let Some(at) = from {
             // An inode that cannot be read has already been reported by the check of the metadata.
             let step = scrub::step(&self.opened.store, &at)?;
-            self.keys += step.keys;
-            self.bytes += step.bytes;
+            self.checked.keys += step.keys;
+            self.checked.bytes += step.bytes;
             self.show_progress("data");
             for (ino, number) in step.suspects.into_iter().chain(step.damaged) {
                 if !self.uncertain_files.contains(&ino) {
@@ -292,7 +275,7 @@ impl<D: Disk, M: Meta> Checker<'_, D, M> {
     /// Looks for data files that belong to no inode. Such a file normally only wastes space. If the store has other
     /// problems, though, its inode may be what was lost, so a repair then leaves it in place.
     fn check_stray_files(&mut self) -> anyhow::Result<()> {
-        let is_intact = self.problems == 0;
+        let is_intact = self.checked.problems == 0;
         let subdirectories = fs::read_dir(self.directory.join("data")).context("listing the data files")?;
         for subdirectory in subdirectories {
             let subdirectory = subdirectory.context("listing the data files")?.path();
@@ -336,7 +319,7 @@ impl<D: Disk, M: Meta> Checker<'_, D, M> {
             let aside = self.directory.join(ASIDE);
             fs::create_dir_all(&aside).with_context(|| format!("creating {}", escape::path(&aside)))?;
             fs::rename(file, aside.join(name)).with_context(|| format!("moving {}", escape::path(file)))?;
-            self.repaired += 1;
+            self.checked.repaired += 1;
             self.note(&format!(
                 "repaired: moved to {}; delete it if no data is missing",
                 escape::path(&aside)

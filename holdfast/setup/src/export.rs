@@ -15,7 +15,8 @@ use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
+use holdfast_health::status::words::count;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::meta::rocks::Rocks;
@@ -27,19 +28,18 @@ use holdfast_storage::types::{Ino, LogIndex};
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 use stopped_store::{ReadOnlyDisk, ReadOnlyMeta, ReadOnlyStore, files_changed_after, lock, redo};
-pub use tree::Done;
-use tree::Tree;
 
 use crate::kept;
-use holdfast_cluster::Observer;
+use holdfast_cluster::Observer as _;
+use holdfast_cluster::terminal::output::{Terminal, print};
 
-/// Exports the store into the new or empty directory `out`. Returns what was written, and the log index that it
-/// corresponds to.
-pub fn run(config: &holdfast_config::Config, out: &Path, observer: &dyn Observer) -> anyhow::Result<(Done, LogIndex)> {
+/// Exports the store into the new or empty directory `out`, and prints a summary. It fails if anything could not be
+/// exported.
+pub fn run(config: &holdfast_config::Config, out: &Path) -> anyhow::Result<()> {
     let store = &config.store.path;
     let _store_lock = lock(store)?;
     let node = &config.cluster.nodes[config.this].name;
-    let found = open_store(store, &config.cluster.id, node, observer)?;
+    let found = open_store(store, &config.cluster.id, node)?;
     let (root, target) = create_output(out)?;
     let Content {
         store: content,
@@ -49,13 +49,13 @@ pub fn run(config: &holdfast_config::Config, out: &Path, observer: &dyn Observer
         problems,
         is_mixture,
     } = match found {
-        Found::Opened(opened) => replay_log(&opened, observer),
-        Found::Kept(kept) => Content::kept(*kept, observer),
+        Found::Opened(opened) => replay_log(&opened),
+        Found::Kept(kept) => Content::kept(*kept),
         Found::WithoutLog(content, at) => Content::without_log(content, at),
     };
     let from = escape::path(store);
     let to = escape::path(out);
-    observer.note(&if is_mixture {
+    Terminal.note(&if is_mixture {
         format!(
             "exporting {from} to {to}. WARNING: this is not a consistent state. It mixes data of different times, files \
              may be missing or incomplete, and a database in it must not be trusted"
@@ -64,17 +64,30 @@ pub fn run(config: &holdfast_config::Config, out: &Path, observer: &dyn Observer
         format!("exporting {from} as of log entry {at} to {to}")
     });
     if committed < at {
-        observer.note(&format!(
+        Terminal.note(&format!(
             "log entries {} to {at} are included, although this node does not know whether they were committed. The \
              export may therefore have last changes that the other nodes lack",
             committed.next()
         ));
     }
-    let mut done = Tree::new(&content, &root, uncertain_files, observer).export()?;
+    let done = tree::export(&content, &root, uncertain_files)?;
     rustix::fs::syncfs(&target).with_context(|| format!("syncing {}", escape::path(out)))?;
-    done.problems += problems;
-    done.is_mixture = is_mixture;
-    Ok((done, at))
+    let state = if is_mixture {
+        "which are NOT a consistent state".to_owned()
+    } else {
+        format!("as of log entry {at}")
+    };
+    print(&format!(
+        "{to} holds {} directories, {} other inodes and {} bytes of data, {state}\n",
+        done.directories, done.others, done.bytes
+    ))?;
+    let problems = problems + done.problems;
+    ensure!(
+        problems == 0,
+        "the export has {}, listed above; another node's store may have the missing data",
+        count(problems, "problem")
+    );
+    Ok(())
 }
 
 /// How far a store could be opened.
@@ -102,8 +115,8 @@ struct Content {
 }
 
 impl Content {
-    fn kept(kept: Kept<ReadOnlyDisk, ReadOnlyMeta>, observer: &dyn Observer) -> Self {
-        observer.note(&format!(
+    fn kept(kept: Kept<ReadOnlyDisk, ReadOnlyMeta>) -> Self {
+        Terminal.note(&format!(
             "the resync of this store is unfinished, so the export has the consistent state from before it. That state {}",
             kept::describe(&kept.record)
         ));
@@ -131,7 +144,7 @@ impl Content {
 
 /// Opens the store as well as it can be opened. A store that its daemon would refuse may be all that is left, so each
 /// obstacle is reported and the next way is tried.
-fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) -> anyhow::Result<Found> {
+fn open_store(store: &Path, cluster: &str, node: &str) -> anyhow::Result<Found> {
     let disk = RealDisk::open_read_only(store)
         .with_context(|| format!("opening the store directory {}", escape::path(store)))?;
     let Some(identity) = Identity::read(&disk)? else {
@@ -150,7 +163,7 @@ fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) 
     match Kept::open(CowDisk::new(disk.clone()), CowMeta::new(meta()?), identity.clone()) {
         Ok(Some(kept)) => return Ok(Found::Kept(Box::new(kept))),
         Ok(None) => {}
-        Err(error) => observer.note(&format!(
+        Err(error) => Terminal.note(&format!(
             "the state from before the resync cannot be read: {}",
             chain(&error)
         )),
@@ -160,7 +173,7 @@ fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) 
         Ok(opened) => return Ok(Found::Opened(Box::new(opened))),
         Err(why) => why,
     };
-    observer.note(&format!(
+    Terminal.note(&format!(
         "this store cannot be opened normally: {}\nExporting it without replaying the log. Unapplied changes are \
          missing, and files that were being written may be inconsistent. Checksum mismatches are reported",
         chain(&why)
@@ -170,10 +183,10 @@ fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) 
 }
 
 /// Applies the whole log. A failure is reported and counted, and the export goes on with what there is.
-fn replay_log(opened: &Opened<ReadOnlyDisk, ReadOnlyMeta>, observer: &dyn Observer) -> Content {
+fn replay_log(opened: &Opened<ReadOnlyDisk, ReadOnlyMeta>) -> Content {
     let mut problems = 0;
     let without_hashes = |error: StoreError| {
-        observer.note(&format!(
+        Terminal.note(&format!(
             "the hashes of the log entries cannot be read; the export does not need them: {}",
             chain(&error)
         ));
@@ -190,14 +203,14 @@ fn replay_log(opened: &Opened<ReadOnlyDisk, ReadOnlyMeta>, observer: &dyn Observ
     let at = opened.store.applied();
     if let Err(error) = replayed {
         problems += 1;
-        observer.note(&format!(
+        Terminal.note(&format!(
             "the log after entry {at} cannot be replayed and is omitted: {}",
             chain(&error)
         ));
     }
     let uncertain_files = files_changed_after(opened, at).unwrap_or_else(|error| {
         problems += 1;
-        observer.note(&format!(
+        Terminal.note(&format!(
             "cannot determine which files the omitted entries change: {error:#}"
         ));
         HashSet::new()
@@ -207,7 +220,7 @@ fn replay_log(opened: &Opened<ReadOnlyDisk, ReadOnlyMeta>, observer: &dyn Observ
     let is_mixture = has_ended_early || at < consistent_from;
     if at < consistent_from {
         problems += 1;
-        observer.note(&format!(
+        Terminal.note(&format!(
             "this store was resynced and is consistent only from log entry {consistent_from}, but its log ends at \
              {at}. Prefer another node's store"
         ));

@@ -139,7 +139,7 @@ pub fn start(config: &Config, with_backups: bool, by_hand: bool, say: Show<'_>) 
     let starts =
         !by_hand && config.file == Path::new(defaults::CONFIG_FILE) && Path::new("/run/systemd/system").exists();
     // The agent is about to take the VIP over, so a reload of the network costs nothing more.
-    for line in survey::prepare_or_warn(config, starts) {
+    for line in survey::or_warning(survey::prepare(config, &[], starts)) {
         say(&escape::printable(&line))?;
     }
     let mut words = vec!["systemctl", "enable", "--now", "holdfast", "vip-agent"];

@@ -14,6 +14,7 @@ pub mod import;
 pub mod install;
 pub mod kept;
 pub mod migrate;
+mod paths;
 pub mod procedures;
 pub mod profile;
 pub mod recover;

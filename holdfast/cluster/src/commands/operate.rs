@@ -238,10 +238,6 @@ impl Drain {
         self.drain_and_wait(wait)
     }
 
-    pub fn drain(self) -> Result<()> {
-        self.drain_and_wait(&WaitForPbx::default())
-    }
-
     /// Gives the drain order, waits for the switchover if the node is active, and fails if the node must not be stopped
     /// yet.
     fn drain_and_wait(self, wait: &WaitForPbx) -> Result<()> {

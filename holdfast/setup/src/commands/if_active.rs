@@ -10,19 +10,18 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
 use holdfast_cluster::server::left;
 use holdfast_cluster::server::left::Left;
 use holdfast_config::binds::{Mounts, read_list};
 use holdfast_config::defaults;
 use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::{Key, procedures};
-use holdfast_proto::control::{NodeStatus, NodeStatusRequest, Role};
+use holdfast_proto::control::{NodeStatus, Role};
 use holdfast_system::{escape, jobs, mounts};
 use rustix::fs::statvfs;
 use rustix::process::{Pid, getppid};
 
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::target::Target;
 
 /// The exit code for a failure of `if-active` itself. With this code, systemd's `ExecCondition=` fails a unit instead
 /// of skipping it.
@@ -108,12 +107,7 @@ impl IfActive {
                 return find_without_daemon(left.filter(|_| !left::is_unfinished()), is_disabled(&socket));
             }
         }
-        let status = block_on(async {
-            let daemon = Daemon::connect(socket.clone()).await?;
-            daemon
-                .answer(ANSWER_WITHIN, daemon.client().get_node_status(NodeStatusRequest {}))
-                .await
-        })?;
+        let status = super::import::node_status(socket.clone())?;
         if status.role() != Role::Active || !status.writable || is_in_cut_over(&status) {
             return Ok(Data::Elsewhere);
         }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
 use holdfast_cluster::error::{Error, Result};
-use holdfast_proto::control::NodeStatusRequest;
+use holdfast_proto::control::{NodeStatus, NodeStatusRequest};
 
 use holdfast_cluster::terminal::output::{Terminal, print};
 use holdfast_cluster::terminal::target::{Target, block_on};
@@ -59,6 +59,8 @@ impl Import {
             accept: self.accept,
             thorough: self.thorough,
             report: self.report.as_deref(),
+            others: &[],
+            keeps_markers: false,
         };
         let imported = import.run(&Terminal)?;
         print(&imported.summary)?;
@@ -67,13 +69,7 @@ impl Import {
 
     /// Returns the mount point of this machine's daemon. It fails unless this node is active.
     fn mount(&self) -> Result<PathBuf> {
-        let status = block_on(async {
-            let daemon = Daemon::connect(self.target.resolve()?).await?;
-            let mut client = daemon.client();
-            daemon
-                .answer(ANSWER_WITHIN, client.get_node_status(NodeStatusRequest {}))
-                .await
-        })?;
+        let status = node_status(self.target.resolve()?)?;
         if status.writable {
             return Ok(status.mount_path.into());
         }
@@ -90,4 +86,14 @@ impl Import {
             advice: active,
         })
     }
+}
+
+/// Asks the daemon at this socket about its own node.
+pub(super) fn node_status(socket: PathBuf) -> Result<NodeStatus> {
+    block_on(async {
+        let daemon = Daemon::connect(socket).await?;
+        let mut client = daemon.client();
+        let answer = client.get_node_status(NodeStatusRequest {});
+        daemon.answer(ANSWER_WITHIN, answer).await
+    })
 }

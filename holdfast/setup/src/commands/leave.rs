@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use crate::paths::list_paths;
 use crate::procedures::leave;
 use crate::server::leaving::replaced_names;
 use anyhow::Result;
@@ -10,8 +11,6 @@ use holdfast_cluster::procedure::Ended;
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::services::ADDRESS;
 use holdfast_config::defaults;
-use holdfast_health::status::words;
-use holdfast_system::escape;
 
 use holdfast_cluster::commands::screen::{Flags, Screen, ensure_session_survives};
 use holdfast_cluster::terminal::output::say;
@@ -69,17 +68,13 @@ impl Leave {
             )?;
             let mut kept = Vec::new();
             for directory in binds(&config.units) {
-                kept.extend(
-                    replaced_names(&directory)
-                        .take_while(|path| path.exists())
-                        .map(escape::path),
-                );
+                kept.extend(replaced_names(&directory).take_while(|path| path.exists()));
             }
             if !kept.is_empty() {
                 say(&format!(
                     "This server's own directories, which were hidden under the replicated ones, have been renamed. The PBX \
                      does not use them. Once it works, delete {}.",
-                    words::list(&kept)
+                    list_paths(&kept)
                 ))?;
             }
             if let Some(vip) = &config.vip {

@@ -6,12 +6,12 @@
 
 pub(crate) mod discovery;
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use crate::migrate::{Data, projects};
+use crate::paths::replicated_directories;
 use crate::procedures::migrate::{Migration, NAME, add_directories, convert_links, lists_links};
 use crate::profile::Profile as Definition;
 use crate::{import, timers};
@@ -191,11 +191,7 @@ impl Migrate {
             let discovery = self.discovery(config.units.clone());
             let mut discovered = self.named()?;
             if lists_links(&config.units) {
-                let known: Vec<PathBuf> = binds(&config.units)
-                    .into_iter()
-                    .chain(self.named()?)
-                    .chain([config.mount.path.clone()])
-                    .collect();
+                let known = [replicated_directories(&config), self.named()?].concat();
                 discovered.extend(discovery.directories(&known)?);
             }
             return match convert_links(&context, discovered, self.accept)? {
@@ -232,7 +228,6 @@ impl Migrate {
             Some(timers) => edit::with_timers(&config.file, &text, timers)?,
             None => text,
         };
-        let unconfirmed_files = RefCell::default();
         let migration = Migration {
             data,
             discover: &|| {
@@ -246,10 +241,8 @@ impl Migrate {
                 let discovery = discovery()?;
                 let request = self.request(&config, &text, data, &discovery)?;
                 let (text, unconfirmed) = discovery.compare_named_files(&config.file, &request.text)?;
-                unconfirmed_files.replace(unconfirmed);
-                Ok(MigrateRequest { text, ..request })
+                Ok((MigrateRequest { text, ..request }, unconfirmed))
             },
-            unconfirmed_files: &|| unconfirmed_files.take(),
             with_classes: (with_classes.classes != config.classes || corrected.is_some()).then(|| text.clone()),
             new_timeout: corrected.map(|timers| timers.election_timeout()),
             stop: self.stop.as_deref(),
@@ -265,8 +258,9 @@ impl Migrate {
     /// Prints what is left for the operator after a successful migration, and the cluster's health.
     fn print_next_steps(&self, data: &Data) -> Result<()> {
         // Discovery may have added directories, so read the list from the new configuration.
+        let config = holdfast_config::load(&self.config)?;
         let data = &match data {
-            Data::Bound(_) => Data::Bound(Vec::from_iter(binds(&holdfast_config::load(&self.config)?.units))),
+            Data::Bound(_) => Data::Bound(Vec::from_iter(binds(&config.units))),
             mounted => mounted.clone(),
         };
         say("The PBX is in the cluster.")?;
@@ -281,13 +275,9 @@ impl Migrate {
                 "DRBD still holds it. To release it, run `umount {kept}` here, then `drbdadm down all` on each node."
             ))?;
         }
-        for problem in crate::server::survey::of_server(&holdfast_config::load(&self.config)?) {
-            say(&escape::printable(&format!(
-                "WARNING: {}. {}",
-                problem.summary, problem.advice
-            )))?;
+        for warning in crate::server::survey::warnings(&config) {
+            say(&escape::printable(&warning))?;
         }
-        let config = holdfast_config::load(&self.config)?;
         let status = target::run(holdfast_cluster::client::pbx::settled_status(&config))?;
         for lack in crate::doctor::lacks(&config, Some(&status)) {
             say(&format!("{} {}", lack.what, lack.advice))?;

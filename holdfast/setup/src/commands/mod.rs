@@ -2,7 +2,6 @@
 
 pub mod configure;
 pub mod doctor;
-pub mod export;
 pub mod if_active;
 pub mod import;
 pub mod init;

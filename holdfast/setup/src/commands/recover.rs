@@ -1,13 +1,10 @@
-//! `holdfast recover`: its arguments, and the terminal on which it asks.
+//! `holdfast recover`: its arguments.
 
 use std::path::PathBuf;
 
-use crate::recover::{Dialogue, Recovery};
+use crate::recover;
 use anyhow::Result;
 use clap::Args;
-
-use holdfast_cluster::terminal::output::{Terminal, complain, print};
-use holdfast_cluster::terminal::question;
 
 const HELP: &str = "\
 Changes that only the two lost nodes had are lost permanently. Read \"Two nodes are lost\" in
@@ -39,31 +36,10 @@ pub struct Recover {
 
 impl Recover {
     pub fn run(self) -> Result<()> {
-        let recovery = Recovery {
-            config: &holdfast_config::load_without_keys(&self.config)?,
-            dialogue: &Terminal,
-        };
+        let config = holdfast_config::load_without_keys(&self.config)?;
         match self.empty {
-            true => recovery.start_empty(),
-            false => recovery.continue_from_here(self.force, self.alone),
+            true => recover::start_empty(&config),
+            false => recover::continue_from_here(&config, self.force, self.alone),
         }
-    }
-}
-
-impl Dialogue for Terminal {
-    fn report(&self, text: &str) -> Result<()> {
-        Ok(print(text).map(drop)?)
-    }
-
-    fn explain(&self, text: &str) {
-        complain(text);
-    }
-
-    fn ask(&self, question: &str) -> Result<String> {
-        question::ask(question)
-    }
-
-    fn confirm(&self, question: &str) -> Result<bool> {
-        question::confirm(question)
     }
 }

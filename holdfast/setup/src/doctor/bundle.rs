@@ -9,6 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::paths::file_error;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use holdfast_config::preflight::files::find_program;
@@ -74,11 +75,7 @@ impl Bundle {
 }
 
 fn write_error(path: &Path, source: io::Error) -> Error {
-    Error::File {
-        what: "writing the bundle",
-        path: path.to_owned(),
-        source,
-    }
+    file_error("writing the bundle", path, source)
 }
 
 #[derive(Default)]

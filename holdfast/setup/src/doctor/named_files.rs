@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::shell_line;
 use holdfast_config::Config;
-use holdfast_health::status::words;
 use holdfast_system::directories::entries;
 use holdfast_system::escape;
 
@@ -19,6 +18,7 @@ use super::finding::Finding;
 use super::site::Lack;
 use super::units::UNITS;
 use crate::migrate::named_files::{Common, is_shared};
+use crate::paths::{list_paths, replicated_directories};
 use crate::profile::{Directories, Profile};
 
 /// Runs the check on the active node. A standby has no findings, because it does not see the PBX's settings.
@@ -39,8 +39,7 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
 }
 
 fn review(config: &Config, named: &Directories) -> Vec<Finding> {
-    let mut replicated = Vec::from_iter(binds(&config.units));
-    replicated.push(config.mount.path.clone());
+    let replicated = replicated_directories(config);
     let common = Common {
         replicated: &replicated,
         units: &config.units,
@@ -72,7 +71,7 @@ fn review(config: &Config, named: &Directories) -> Vec<Finding> {
         findings.push(UNITS.warning(
             format!(
                 "The PBX's settings name {}, which a standby may lack.",
-                list(&to_compare)
+                list_paths(&to_compare)
             ),
             "Add each path to the unit's `compare`, then run `holdfast config apply` and `holdfast pbx sync`. If each \
              server needs its own, add it to the unit's `local_data`.",
@@ -81,7 +80,7 @@ fn review(config: &Config, named: &Directories) -> Vec<Finding> {
     let required = common.required(named);
     if !required.is_empty() {
         findings.push(UNITS.warning(
-            format!("The PBX needs {}, which a standby may lack.", list(&required)),
+            format!("The PBX needs {}, which a standby may lack.", list_paths(&required)),
             "Add each path to the unit's `requires`, and run `holdfast config apply`. Status then names a server without it.",
         ));
     }
@@ -109,7 +108,10 @@ fn missing_certificates(named: &Directories) -> Option<Lack> {
     let missing = named.files.iter().filter(is_certificate).filter(|file| !file.exists());
     let missing: BTreeSet<PathBuf> = missing.cloned().collect();
     (!missing.is_empty()).then(|| Lack {
-        what: format!("The PBX's settings name {}, which this node lacks.", list(&missing)),
+        what: format!(
+            "The PBX's settings name {}, which this node lacks.",
+            list_paths(&missing)
+        ),
         advice: "Copy each from the server that has it, and run `holdfast config update`.".into(),
     })
 }
@@ -133,16 +135,11 @@ fn machine_bound_files(config: &Config, named: &Directories) -> Option<Lack> {
     (!paths.is_empty()).then(|| Lack {
         what: format!(
             "Each server needs its own files in {}, but all have the same.",
-            list(&paths)
+            list_paths(&paths)
         ),
         advice:
             "Install them on each server while it is a standby. Then add each path to the unit's `keep_local`, and run \
                  `holdfast config apply`."
                 .to_owned(),
     })
-}
-
-fn list(paths: &BTreeSet<PathBuf>) -> String {
-    let names: Vec<String> = paths.iter().map(escape::path).collect();
-    words::list(&names)
 }

@@ -53,7 +53,7 @@ impl<'a> Server<'a> {
         let listener = TcpListener::bind(address).await;
         let listener = listener
             .with_context(|| format!("cannot listen on {address}; check that no other `holdfast setup` runs"))?;
-        let own = authority.certify(SERVER_NAME)?;
+        let own = authority.certify(SERVER_NAME, &[])?;
         let tls = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(&[&TLS13])?
             .with_no_client_auth()

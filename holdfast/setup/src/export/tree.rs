@@ -21,7 +21,8 @@ use holdfast_system::safe_path::{Node, RootedPath, TooDeep, is_too_deep};
 use rustix::fs::{FileType, Timespec, Timestamps};
 
 use super::stopped_store::ReadOnlyStore;
-use holdfast_cluster::Observer;
+use holdfast_cluster::Observer as _;
+use holdfast_cluster::terminal::output::Terminal;
 
 /// The number of bytes that are read at once.
 const PIECE: u64 = 1 << 20;
@@ -30,15 +31,13 @@ const PAGE: usize = 1024;
 
 /// The totals of an export.
 #[derive(Default)]
-pub struct Done {
+pub(super) struct Done {
     pub directories: u64,
     /// The number of files, symbolic links, pipes and devices. Each counts once, however many names it has.
     pub others: u64,
     pub bytes: u64,
     /// The number of reported problems, each of which makes the export differ from the store.
     pub problems: u64,
-    /// True if the files are of different times, so that they correspond to no log entry.
-    pub is_mixture: bool,
 }
 
 /// The offsets of a file's blocks that could not be exported correctly.
@@ -50,46 +49,34 @@ struct BadBlocks {
     unreadable: Vec<u64>,
 }
 
-pub(super) struct Tree<'a> {
+struct Tree<'a> {
     store: &'a ReadOnlyStore,
-    out: &'a RootedPath,
     /// The files that the omitted log entries may have changed.
     uncertain_files: HashSet<Ino>,
     /// The path at which each inode with several hard links was first written.
     first_names: HashMap<Ino, RootedPath>,
     done: Done,
-    observer: &'a dyn Observer,
 }
 
-impl<'a> Tree<'a> {
-    pub(super) fn new(
-        store: &'a ReadOnlyStore,
-        out: &'a RootedPath,
-        uncertain_files: HashSet<Ino>,
-        observer: &'a dyn Observer,
-    ) -> Self {
-        Self {
-            store,
-            out,
-            uncertain_files,
-            first_names: HashMap::new(),
-            done: Done::default(),
-            observer,
-        }
-    }
+/// Writes the whole store below `out`.
+pub(super) fn export(store: &ReadOnlyStore, out: &RootedPath, uncertain_files: HashSet<Ino>) -> anyhow::Result<Done> {
+    let mut tree = Tree {
+        store,
+        uncertain_files,
+        first_names: HashMap::new(),
+        done: Done::default(),
+    };
+    let root = store.inode(Ino::ROOT);
+    let root = root.map_err(|error| tree.unreadable(out, Ino::ROOT, &error)).ok();
+    tree.write_directory(Ino::ROOT, root.as_ref(), out)?;
+    Terminal.clear_progress();
+    Ok(tree.done)
+}
 
-    pub(super) fn export(mut self) -> anyhow::Result<Done> {
-        let root = self.store.inode(Ino::ROOT);
-        let root = root.map_err(|error| self.unreadable(self.out, Ino::ROOT, &error)).ok();
-        self.write_directory(Ino::ROOT, root.as_ref(), self.out)?;
-        self.observer.clear_progress();
-        Ok(self.done)
-    }
-
+impl Tree<'_> {
     fn problem(&mut self, path: &RootedPath, what: &str) {
         self.done.problems += 1;
-        self.observer
-            .note(&format!("/{}: {what}", escape::path(path.relative())));
+        Terminal.note(&format!("/{}: {what}", escape::path(path.relative())));
     }
 
     fn unreadable(&mut self, path: &RootedPath, ino: Ino, error: &ReadError) {
@@ -224,7 +211,7 @@ impl<'a> Tree<'a> {
                 self.write_piece(ino, at, end, file, &mut bad).with_context(failed)?;
                 self.done.bytes += end - at;
                 at = end;
-                self.observer.progress(
+                Terminal.progress(
                     0,
                     0,
                     format!("{} MiB, {}", self.done.bytes >> 20, escape::path(path.path())),

@@ -19,6 +19,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use crate::paths::file_error;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 use rustix::fs::OFlags;
@@ -50,6 +51,10 @@ pub struct Import<'a> {
     pub thorough: bool,
     /// The file that gets all problems and notes.
     pub report: Option<&'a Path>,
+    /// The directories that are imported together with this one. A symbolic link may lead into them.
+    pub others: &'a [PathBuf],
+    /// True if even a complete final pass leaves the markers, so that it can be repeated until `unmark` is called.
+    pub keeps_markers: bool,
 }
 
 pub struct Imported {
@@ -62,41 +67,15 @@ pub struct Imported {
     pub findings: String,
     /// The findings without the files that have changed during the pass, which is normal while the PBX runs.
     pub lasting_findings: String,
+    /// The copies of the volumes, relative to the target, which `unmark` needs.
+    pub volumes: Vec<OsString>,
 }
 
 impl Import<'_> {
     /// Makes one pass.
     pub fn run(&self, observer: &dyn Observer) -> anyhow::Result<Imported> {
-        self.pass(&[], observer, finish)
-    }
-
-    /// Like `run`, for one of several directories that are imported together. A symbolic link may lead into the
-    /// `others`.
-    ///
-    /// Even a complete final pass leaves the markers, so it can be repeated until `unmark` is called. It adds the
-    /// paths that `unmark` needs to `volumes`.
-    pub(crate) fn run_among(
-        &self,
-        others: &[PathBuf],
-        observer: &dyn Observer,
-        volumes: &mut Vec<OsString>,
-    ) -> anyhow::Result<Imported> {
-        self.pass(others, observer, |_, found| {
-            volumes.extend(found.iter().map(|volume| volume.relative().into()));
-            Ok(())
-        })
-    }
-
-    /// Makes one pass. A complete final pass ends by calling `conclude` with the target and the copies of volumes in
-    /// it.
-    fn pass(
-        &self,
-        others: &[PathBuf],
-        observer: &dyn Observer,
-        conclude: impl FnOnce(&RootedPath, &[RootedPath]) -> Result<()>,
-    ) -> anyhow::Result<Imported> {
         let source = open_source(self.source)?;
-        let mount = RootedPath::open_root(self.mount).map_err(|error| failed("opening", self.mount, error))?;
+        let mount = RootedPath::open_root(self.mount).map_err(|error| file_error("opening", self.mount, error))?;
         let into = mount.join(relative_target(self.mount, self.into)?);
         ensure_separate(&source.path(), &mount.path())?;
         // The report is created first, so that a wrong path fails before there are findings to lose.
@@ -109,12 +88,12 @@ impl Import<'_> {
             thorough: self.thorough,
             accept: self.accept,
             exclusions: &Exclusions::default(),
-            others,
+            others: self.others,
         };
         let (report, outcome) = pass::run(&plan, observer)?;
         if let (Some(mut file), Some(path)) = (file, &self.report) {
             let written = std::io::Write::write_all(&mut file, report.lines().as_bytes());
-            written.map_err(|source| failed("writing the report to", path, source))?;
+            written.map_err(|source| file_error("writing the report to", path, source))?;
         }
         if let Err(error) = outcome {
             observer.note(&report.findings(self.report));
@@ -126,11 +105,13 @@ impl Import<'_> {
             &into,
             "everything was imported but may not be on two disks yet; see `holdfast status`, then repeat the command:",
         )?;
-        if self.last && whole {
-            conclude(&into, &report.volumes())?;
+        let volumes = report.volumes();
+        if self.last && whole && !self.keeps_markers {
+            finish(&into, &volumes)?;
         }
         Ok(Imported {
             is_whole: whole,
+            volumes: volumes.iter().map(|volume| volume.relative().into()).collect(),
             has_problems: report.has_problems(),
             findings: report.findings(self.report),
             lasting_findings: report.lasting_findings(),
@@ -139,9 +120,9 @@ impl Import<'_> {
     }
 }
 
-/// Removes the markers that `run_among` has left, once the source has been retired.
+/// Removes the markers that an import with `keeps_markers` has left, once the source has been retired.
 pub(crate) fn unmark(into: &Path, volumes: &[OsString]) -> Result<()> {
-    let into = &RootedPath::open_root(into).map_err(|error| failed("opening", into, error))?;
+    let into = &RootedPath::open_root(into).map_err(|error| file_error("opening", into, error))?;
     if read_marker(into)?.is_some() {
         let is_marked = |path: &RootedPath| matches!(path.node().and_then(|node| node.attribute(VOLUME)), Ok(Some(_)));
         finish(
@@ -162,13 +143,8 @@ pub fn copy_tree(
     observer: &dyn Observer,
 ) -> anyhow::Result<()> {
     let plan = pass::Plan {
-        source,
-        into,
         last,
-        thorough: false,
-        accept: false,
-        exclusions,
-        others: &[],
+        ..pass::Plan::new(source, into, exclusions)
     };
     let (report, outcome) = pass::run(&plan, observer)?;
     // Only the root cause is kept, because the advice in the pass's error is meant for `holdfast import`.
@@ -182,14 +158,6 @@ pub fn copy_tree(
     Ok(())
 }
 
-fn failed(what: &'static str, path: &Path, source: impl Into<std::io::Error>) -> Error {
-    Error::File {
-        what,
-        path: path.to_owned(),
-        source: source.into(),
-    }
-}
-
 /// Creates the report file. It names private files, so a new one is closed to other users.
 fn create_report(path: &Path) -> Result<File> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC;
@@ -199,12 +167,12 @@ fn create_report(path: &Path) -> Result<File> {
         Some("/dev/stderr") => std::io::stderr().as_fd().try_clone_to_owned().map(File::from),
         _ => RootedPath::anywhere(path).and_then(|path| path.open(flags)),
     };
-    created.map_err(|source| failed("creating the report", path, source))
+    created.map_err(|source| file_error("creating the report", path, source))
 }
 
 fn read_marker(path: &RootedPath) -> Result<Option<Vec<u8>>> {
     let mark = path.node().and_then(|node| node.attribute(MARK));
-    mark.map_err(|error| failed("reading the attributes of", &path.path(), error))
+    mark.map_err(|error| file_error("reading the attributes of", &path.path(), error))
 }
 
 /// Returns true if an import into this directory is unfinished.
@@ -221,7 +189,7 @@ fn prepare_target(source: &RootedPath, target: &RootedPath) -> Result<(RootedPat
         problem,
     };
     let top = source.metadata();
-    let top = top.map_err(|error| failed("reading the attributes of", &source.path(), error))?;
+    let top = top.map_err(|error| file_error("reading the attributes of", &source.path(), error))?;
     // The PBX's users must be able to pass through new parents. They may list them only if they may list the source.
     let mut open_parent = |new: &RootedPath| match new.relative() == target.relative() {
         true => Ok(()),
@@ -230,7 +198,7 @@ fn prepare_target(source: &RootedPath, target: &RootedPath) -> Result<(RootedPat
     let root = target
         .create_directories(&mut open_parent)
         .and_then(|()| target.to_root());
-    let root = root.map_err(|error| failed("creating", into, error))?;
+    let root = root.map_err(|error| file_error("creating", into, error))?;
     if !matches!(
         root.node().and_then(|node| node.attribute("holdfast.class")),
         Ok(Some(_))
@@ -247,12 +215,12 @@ fn prepare_target(source: &RootedPath, target: &RootedPath) -> Result<(RootedPat
             ));
         }
     }
-    let held = crate::directory_lock::take(&root).map_err(|error| failed("locking", into, error))?;
+    let held = crate::directory_lock::take(&root).map_err(|error| file_error("locking", into, error))?;
     let held = held.ok_or_else(|| refuse("another import into this directory is running; wait until it ends"))?;
     let is_empty = |path: &RootedPath| {
         // A newly formatted volume has only lost+found, and counts as empty.
         let is_empty = path.is_empty_except(&[pass::LOST_FOUND]);
-        is_empty.map_err(|error| failed("reading", &path.path(), error))
+        is_empty.map_err(|error| file_error("reading", &path.path(), error))
     };
     let own_marker = [
         source.path().as_os_str().as_encoded_bytes(),
@@ -288,7 +256,7 @@ fn prepare_target(source: &RootedPath, target: &RootedPath) -> Result<(RootedPat
         });
     }
     let marked = root.node().and_then(|node| node.set_attribute(MARK, &own_marker));
-    marked.map_err(|error| failed("marking", into, error))?;
+    marked.map_err(|error| file_error("marking", into, error))?;
     Ok((root, held))
 }
 
@@ -301,7 +269,7 @@ fn finish(into: &RootedPath, volumes: &[RootedPath]) -> Result<()> {
             node.remove_attribute(name)?;
             attributes::times(&node, &meta)
         });
-        unmarked.map_err(|error| failed("removing the import marker from", &path.path(), error))?;
+        unmarked.map_err(|error| file_error("removing the import marker from", &path.path(), error))?;
     }
     sync(
         into,
@@ -313,11 +281,11 @@ fn finish(into: &RootedPath, volumes: &[RootedPath]) -> Result<()> {
 /// form one log.
 fn sync(into: &RootedPath, failure_message: &'static str) -> Result<()> {
     let synced = into.open_directory().and_then(|directory| directory.sync_all());
-    synced.map_err(|source| failed(failure_message, &into.path(), source))
+    synced.map_err(|source| file_error(failure_message, &into.path(), source))
 }
 
 fn open_source(path: &Path) -> Result<RootedPath> {
-    let unreadable = |source| failed("reading the directory", path, source);
+    let unreadable = |source| file_error("reading the directory", path, source);
     let root = RootedPath::open_root(path).map_err(unreadable)?;
     root.entries().map_err(unreadable)?;
     Ok(root)

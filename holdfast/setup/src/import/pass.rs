@@ -57,6 +57,21 @@ pub(super) struct Plan<'a> {
     pub(super) others: &'a [PathBuf],
 }
 
+impl<'a> Plan<'a> {
+    /// Returns the plan of a final pass that accepts no losses.
+    pub(super) fn new(source: &'a RootedPath, into: &'a RootedPath, exclusions: &'a Exclusions<'a>) -> Self {
+        Self {
+            source,
+            into,
+            last: true,
+            thorough: false,
+            accept: false,
+            exclusions,
+            others: &[],
+        }
+    }
+}
+
 /// A function that takes a file out of the target.
 pub(crate) type Removal<'a> = &'a (dyn Fn(&RootedPath) -> io::Result<()> + Sync);
 
@@ -270,9 +285,7 @@ impl<'a> Pass<'a> {
             ended: OnceLock::new(),
         }
     }
-}
 
-impl Pass<'_> {
     /// Ends the pass because of an error of the target that all other files would get too.
     pub(super) fn abort(&self, path: &RootedPath, error: impl Into<io::Error>) {
         // Only the first error is kept.
@@ -588,15 +601,8 @@ mod tests {
     fn only_changes_after_the_start_of_a_pass_are_reported() {
         let source = tempfile::tempdir().unwrap();
         let root = RootedPath::open_root(source.path()).unwrap();
-        let plan = Plan {
-            source: &root,
-            into: &root,
-            last: true,
-            thorough: false,
-            accept: false,
-            exclusions: &Exclusions::default(),
-            others: &[],
-        };
+        let exclusions = Exclusions::default();
+        let plan = Plan::new(&root, &root, &exclusions);
         for round in 0..20 {
             fs::write(source.path().join("file"), format!("{round}")).unwrap();
             let began_ms = start_time_ms();
@@ -632,15 +638,7 @@ mod tests {
                     too_deep,
                     ..Exclusions::default()
                 };
-                let plan = Plan {
-                    source: &source,
-                    into: &into,
-                    last: true,
-                    thorough: false,
-                    accept: false,
-                    exclusions: &exclusions,
-                    others: &[],
-                };
+                let plan = Plan::new(&source, &into, &exclusions);
                 let (report, outcome) = run(&plan, &holdfast_cluster::observer::Silent).unwrap();
                 outcome.unwrap();
                 report

@@ -12,7 +12,6 @@ use holdfast_cluster::server::mounts;
 use holdfast_cluster::server::old_data::{aside, is_occupied};
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Config, service_files};
-use holdfast_health::status::words;
 use holdfast_system::directories::create_like;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
@@ -72,15 +71,10 @@ impl Data {
         }
     }
 
-    /// Lists the directories for the operator, each changed by `rename`.
-    pub fn names(&self, rename: fn(&Path) -> PathBuf) -> String {
-        words::list(
-            &self
-                .directories()
-                .iter()
-                .map(|directory| escape::path(rename(directory)))
-                .collect::<Vec<_>>(),
-        )
+    /// Returns the directories that are not among the `known` ones.
+    pub(crate) fn besides(&self, known: &[PathBuf]) -> Vec<PathBuf> {
+        let all = self.directories().iter();
+        all.filter(|directory| !known.contains(directory)).cloned().collect()
     }
 
     /// Reads the facts that decide where a migration begins. The first directory stands for all of them.

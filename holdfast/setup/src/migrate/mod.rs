@@ -37,27 +37,14 @@ pub enum Stage {
 impl Facts {
     /// Returns the stage, or why the directory cannot be migrated.
     pub fn stage(self) -> Result<Stage, &'static str> {
-        match self {
-            Self {
-                has_units: true,
-                is_mount: false,
-                ..
+        match (self.has_units, self.has_old_data, self.is_mount) {
+            (true, false, true) => Ok(Stage::Finished),
+            (true, _, _) => Err("the cluster has units already. Use `holdfast migrate --add` to add a directory"),
+            (false, true, false) => Ok(Stage::Import),
+            (false, _, true) => Err("it is the cluster's mount path. Finish a migration on the node where it began"),
+            (false, false, false) => {
+                Err("it is missing or empty. Name the PBX's data directory, on the node that runs the PBX")
             }
-            | Self {
-                has_units: true,
-                has_old_data: true,
-                ..
-            } => Err("the cluster has units already. Use `holdfast migrate --add` to add a directory"),
-            Self { has_units: true, .. } => Ok(Stage::Finished),
-            Self {
-                has_old_data: true,
-                is_mount: false,
-                ..
-            } => Ok(Stage::Import),
-            Self { is_mount: true, .. } => {
-                Err("it is the cluster's mount path. Finish a migration on the node where it began")
-            }
-            _ => Err("it is missing or empty. Name the PBX's data directory, on the node that runs the PBX"),
         }
     }
 }

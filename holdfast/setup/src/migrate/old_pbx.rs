@@ -444,12 +444,9 @@ impl OldPbx {
             );
         }
         if !names.is_empty() {
-            systemctl::run(
-                &["disable", "--"]
-                    .into_iter()
-                    .chain(names.iter().map(String::as_str))
-                    .collect::<Vec<_>>(),
-            )?;
+            let mut words = vec!["disable", "--"];
+            words.extend(names.iter().map(String::as_str));
+            systemctl::run(&words)?;
         }
         Ok(())
     }

@@ -26,8 +26,8 @@ pub const KEY_FILE: &str = "join.key";
 #[derive(Default, Serialize, Deserialize)]
 pub struct Job {
     node: String,
-    /// The files to install. They are not stored in the because they include keys and are not needed once they
-    /// have been written.
+    /// The files to install. They are not stored in the record, because they include keys and are not needed once
+    /// they have been written.
     #[serde(skip)]
     files: Vec<SharedFile>,
     /// The paths of the files that did not exist before, which an undo removes.

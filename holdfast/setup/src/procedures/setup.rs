@@ -31,8 +31,8 @@ const READY_WITHIN: Duration = Duration::from_secs(600);
 
 #[derive(Serialize, Deserialize)]
 pub struct Job {
-    /// The files to install. They are not stored in the because they include keys and are not needed once they
-    /// have been written.
+    /// The files to install. They are not stored in the record, because they include keys and are not needed once
+    /// they have been written.
     #[serde(skip)]
     files: Vec<SharedFile>,
     /// The paths of the files that did not exist before, which an undo removes.

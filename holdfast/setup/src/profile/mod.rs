@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_cluster::server::profiles::{self, Record, built_in};
 use holdfast_config::{ClassRule, Config, Unit, nesting, text};
 use holdfast_health::status::words;
@@ -171,18 +171,10 @@ impl Profile {
     }
 
     fn built_in(name: &str) -> Result<Self> {
-        let (_, files) = built_in::ALL
-            .iter()
-            .find(|(known, _)| *known == name)
-            .with_context(|| {
-                let names = words::list(
-                    &built_in::ALL
-                        .iter()
-                        .map(|(name, _)| (*name).to_owned())
-                        .collect::<Vec<_>>(),
-                );
-                format!("there is no profile {name:?}; the built-in ones are {names}")
-            })?;
+        let Some((_, files)) = built_in::ALL.iter().find(|(known, _)| *known == name) else {
+            let names = words::list(&Vec::from_iter(built_in::ALL.iter().map(|(name, _)| *name)));
+            bail!("there is no profile {name:?}; the built-in ones are {names}");
+        };
         let read = |wanted: &str| {
             let file = files.iter().find(|(name, _)| *name == wanted);
             let (_, text) = file.with_context(|| format!("{name}/{wanted} is not built in"))?;
@@ -273,15 +265,12 @@ impl Profile {
     /// Returns the lines that tell the operator how to admit the nodes in the PBX's own firewall. There are none unless
     /// a built-in profile recognizes this server and has such advice.
     pub(crate) fn firewall_advice(config: &Config) -> Vec<String> {
-        let Some((profile, advice)) = Self::all()
-            .filter(|profile| profile.own_layer().is_recognised(Path::exists))
-            .find_map(|profile| {
-                Some((
-                    profile.name().to_owned(),
-                    profile.value(|description| &description.firewall_advice)?.clone(),
-                ))
-            })
-        else {
+        let with_advice = |profile: Self| {
+            let advice = profile.value(|description| &description.firewall_advice)?.clone();
+            Some((profile.name().to_owned(), advice))
+        };
+        let mut recognised = Self::all().filter(|profile| profile.own_layer().is_recognised(Path::exists));
+        let Some((profile, advice)) = recognised.find_map(with_advice) else {
             return Vec::new();
         };
         let own = &config.cluster.nodes[config.this];
@@ -391,20 +380,13 @@ impl Profile {
 
     /// Returns the files that each node needs, with paths relative to the configuration's directory.
     pub fn files(&self, fill: &dyn Fn(&str) -> String) -> Vec<SharedFile> {
-        let of_layer = |layer: &Layer| {
-            layer
-                .description
-                .files
-                .iter()
-                .map(|name| layer.shared_file(name, fill))
-                .collect::<Vec<_>>()
-        };
-        let all: BTreeMap<_, _> = self
-            .layers
-            .iter()
-            .flat_map(of_layer)
-            .map(|file| (file.path.clone(), file))
-            .collect();
+        let mut all = BTreeMap::new();
+        for layer in &self.layers {
+            for name in &layer.description.files {
+                let file = layer.shared_file(name, fill);
+                all.insert(file.path.clone(), file);
+            }
+        }
         all.into_values().collect()
     }
 
@@ -453,24 +435,15 @@ impl Profile {
             return Ok(found.clone());
         }
         let mut found = Directories::default();
-        for layer in self
-            .layers
-            .iter()
-            .filter(|layer| !layer.description.directories_command.is_empty())
-        {
-            let Description {
-                name,
-                directories_command,
-                ..
-            } = &layer.description;
-            let files: Vec<_> = layer
-                .files
-                .keys()
-                .map(|file| layer.shared_file(file, &str::to_owned))
-                .collect();
-            found
-                .add_from(directories_command, name, &files)
-                .with_context(|| format!("finding the directories of {name}"))?;
+        for layer in &self.layers {
+            let name = &layer.description.name;
+            let command = &layer.description.directories_command;
+            if command.is_empty() {
+                continue;
+            }
+            let files = Vec::from_iter(layer.files.keys().map(|file| layer.shared_file(file, &str::to_owned)));
+            let added = found.add_from(command, name, &files);
+            added.with_context(|| format!("finding the directories of {name}"))?;
         }
         Ok(self.found.get_or_init(|| found).clone())
     }

@@ -143,12 +143,16 @@ fn asterisks_settings_name_its_directories_without_the_packages_own() {
     assert!(find("").is_err() && find(&format!("astdatadir => {name}/absent")).is_err());
 }
 
+/// Returns the script of one of the commands of Asterisk's unit.
+fn asterisks_script(key: &str) -> String {
+    let units = Profile::load("asterisk").unwrap().units_with(&units::assume_installed);
+    let units: toml::Table = units.unwrap().parse().unwrap();
+    units["unit"][1][key][2].as_str().unwrap().to_owned()
+}
+
 #[test]
 fn asterisks_probe_fails_on_a_stuck_queue_and_without_its_console() {
-    let units: toml::Table = include_str!("../../../../deploy/profiles/asterisk/units.toml")
-        .parse()
-        .unwrap();
-    let probe = units["unit"][1]["health_command"][2].as_str().unwrap();
+    let probe = asterisks_script("health_command");
     let passes = |console: &str, queue: &str| {
         let script = probe
             .replace(
@@ -168,12 +172,8 @@ fn asterisks_probe_fails_on_a_stuck_queue_and_without_its_console() {
 
 #[test]
 fn an_asterisk_that_is_booting_is_asked_nothing_else() {
-    let units: toml::Table = include_str!("../../../../deploy/profiles/asterisk/units.toml")
-        .parse()
-        .unwrap();
     for key in ["health_command", "calls_command"] {
-        let script = units["unit"][1][key][2].as_str().unwrap();
-        let script = script
+        let script = asterisks_script(key)
             .replace("/usr/sbin/rasterisk -rx", "ask")
             .replace("/usr/sbin/rasterisk", "/bin/true");
         let console = "ask() { echo \"asked $1\" >&2; echo 'No such command'; }\n";
@@ -186,10 +186,8 @@ fn an_asterisk_that_is_booting_is_asked_nothing_else() {
 
 #[test]
 fn no_command_of_asterisks_unit_looks_like_the_server_to_fwconsole() {
-    let units = Profile::load("asterisk").unwrap().units_with(&units::assume_installed);
-    let units: toml::Table = units.unwrap().parse().unwrap();
     for key in ["health_command", "calls_command"] {
-        let script = units["unit"][1][key][2].as_str().unwrap();
+        let script = asterisks_script(key);
         // fwconsole takes any process named `asterisk` for the server.
         assert!(
             script.contains("/rasterisk -rx") && !script.contains("/asterisk"),

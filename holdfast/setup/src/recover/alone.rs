@@ -3,10 +3,10 @@
 
 use std::io::ErrorKind;
 
-use crate::server::preflight::network::{connect, interfaces, is_local};
+use crate::server::preflight::network::{connect, is_local, networks};
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_config::{Config, Node, same_network};
-use holdfast_system::escape;
+use holdfast_system::{escape, interfaces};
 
 use crate::install;
 use holdfast_cluster::client::block_on;
@@ -28,7 +28,7 @@ pub(super) fn check(config: &Config) -> Result<String> {
         "this machine does not have {}, so it cannot look for the other nodes. Fix its network. Nothing was changed",
         own.address
     );
-    let interfaces = interfaces().context("listing the network interfaces")?;
+    let interfaces = interfaces::list().context("listing the network interfaces")?;
     let mut with_address = interfaces
         .iter()
         .filter(|interface| interface.addresses.contains(&own.address));
@@ -74,11 +74,7 @@ pub(super) fn remote_warning(config: &Config) -> String {
             .all(|node| same_network(address, prefix, node.address))
     };
     // A node that cannot find its own network gets the warning too.
-    let links = holdfast_system::interfaces::list().unwrap_or_default();
-    let mut networks = links
-        .into_iter()
-        .flat_map(|link| link.addresses.into_iter().zip(link.prefixes));
-    if networks
+    if networks()
         .find(|(address, _)| *address == own.address)
         .is_some_and(is_shared)
         && config

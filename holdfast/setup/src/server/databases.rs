@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use crate::paths::replicated_directories;
 use holdfast_config::{Config, assignments};
 use holdfast_system::escape;
 use holdfast_system::processes::Process;
@@ -54,8 +55,7 @@ pub fn of_service(service: &str) -> Database {
 /// Describes each directory that a critical database would use on this node, and that is not replicated.
 pub fn unreplicated(config: &Config) -> Vec<String> {
     let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let shared = config.units.iter().flat_map(|it| &it.binds);
-    let shared = Vec::from_iter(shared.chain([&config.mount.path]));
+    let shared = replicated_directories(config);
     let is_replicated = |path: &Path| {
         shared
             .iter()

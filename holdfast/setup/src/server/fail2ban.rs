@@ -14,6 +14,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use crate::paths::replicated_directories;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::{Config, Vip, atomic_file};
 use holdfast_health::status::words;
@@ -64,11 +65,9 @@ impl Jail {
 
     /// Returns true if the jail reads a replicated log, or has been given the empty log because it does.
     fn guards_pbx(&self, config: &Config) -> bool {
-        let directories = config.units.iter().flat_map(|unit| &unit.binds);
-        self.has_empty_log()
-            || directories
-                .chain([&config.mount.path])
-                .any(|it| self.logs.iter().any(|log| log.starts_with(it)))
+        let directories = replicated_directories(config);
+        let is_replicated = |log: &PathBuf| directories.iter().any(|directory| log.starts_with(directory));
+        self.has_empty_log() || self.logs.iter().any(is_replicated)
     }
 }
 

@@ -14,7 +14,7 @@ use holdfast_config::{Config, atomic_file, same_network};
 use holdfast_health::status::words;
 use holdfast_system::escape;
 
-use crate::server::preflight::network::interfaces;
+use crate::server::preflight::network::interface_with;
 use holdfast_cluster::server::{ENROLMENT_PORT, is_in_servers_network, output, run};
 
 /// The name of the file that lists the admitted addresses.
@@ -103,11 +103,7 @@ fn admits(line: &str, peer: IpAddr, port: u16) -> bool {
 /// the zone for any other host.
 pub(crate) fn zone(config: &Config, peer: Option<IpAddr>) -> Result<String> {
     let own = config.cluster.nodes[config.this].address;
-    let interface = interfaces()?
-        .into_iter()
-        .find(|it| it.addresses.contains(&own))
-        .map(|it| it.name)
-        .unwrap_or_default();
+    let interface = interface_with(own)?.unwrap_or_default().name;
     let (active, mut name, mut found) = (output(&["firewall-cmd", "--get-active-zones"])?, "", None);
     // Each zone's name is followed by indented lines with its sources and interfaces. A zone that has the peer as a
     // source wins, then the zone of this node's interface, and then the default zone.

@@ -12,11 +12,11 @@ use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Config, Vip};
 use holdfast_fuse_mount::{occupant, unseal};
 use holdfast_system::safe_path::RootedPath;
-use holdfast_system::{escape, systemctl};
+use holdfast_system::{escape, interfaces, systemctl};
 use rustix::fs::RenameFlags;
 
 use crate::server::firewall;
-use crate::server::preflight::network::{find_vip_interface, interfaces};
+use crate::server::preflight::network::find_vip_interface;
 use crate::server::prerequisites::PASSWORD_FILES;
 use holdfast_cluster::server::left::Left;
 use holdfast_cluster::server::local_directories::binds;
@@ -170,7 +170,7 @@ pub fn place(copy: &Path, directory: &Path, as_link: bool) -> Result<()> {
 
 /// Returns each VIP with its prefix, followed by its interface.
 pub fn addresses(config: &Config) -> Result<Vec<String>> {
-    let (all, mut words) = (interfaces()?, Vec::new());
+    let (all, mut words) = (interfaces::list()?, Vec::new());
     for it in config.vip.iter().flat_map(Vip::addresses) {
         let configured = Vip {
             interface: it.interface.clone(),

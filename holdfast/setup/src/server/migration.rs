@@ -18,7 +18,7 @@ use holdfast_proto::software::ImageRequest;
 use holdfast_system::escape;
 
 use super::comparison;
-use crate::server::preflight::network::{find_vip_interface, interfaces};
+use crate::server::preflight::network::{find_vip_interface, interface_with};
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::old_data::{aside, is_occupied, is_vacated, set_aside};
 use holdfast_cluster::server::{files, local_directories, mounts, profiles, services};
@@ -206,17 +206,6 @@ fn name_is_taken(directory: &Path) -> Option<String> {
     is_taken.then(|| format!("{kept} exists already. Rename it, because {name} gets that name"))
 }
 
-/// Returns the interface and the address if this machine has the future VIP, and vip-agent has not added it.
-fn foreign_vip(running: &Config, future: &Config) -> Result<Option<(String, String)>> {
-    let Some(vip) = future.vip.as_ref().filter(|_| running.vip.is_none()) else {
-        return Ok(None);
-    };
-    let holder = interfaces()?
-        .into_iter()
-        .find(|interface| interface.addresses.contains(&vip.address));
-    Ok(holder.map(|interface| (interface.name, vip.address.to_string())))
-}
-
 /// Describes the problems with this node's directories, VIP and units that would make the cut-over fail.
 fn obstacles(running: &Config, future: &Config, awaits_prerequisites: bool) -> Result<Vec<String>> {
     let (directory, runs_pbx) = (&future.mount.path, future.this == running.this);
@@ -243,15 +232,17 @@ fn obstacles(running: &Config, future: &Config, awaits_prerequisites: bool) -> R
             "{name} is a file or a symbolic link. Replace it with a directory or a bind mount"
         ));
     }
-    if let Some((interface, vip)) = foreign_vip(running, future)?.filter(|_| !runs_pbx) {
-        found.push(format!("it has the VIP. If the PBX runs there, migrate there. Otherwise run `ip address flush dev {interface} to {vip}`"));
-    }
-    if let Some(vip) = future
-        .vip
-        .as_ref()
-        .filter(|_| running.vip.is_none() && !running.never_serves())
-    {
-        found.extend(find_vip_interface(vip).err());
+    if let Some(vip) = future.vip.as_ref().filter(|_| running.vip.is_none()) {
+        // This node has no VIP configured yet, so vip-agent has not added the address.
+        if let Some(holder) = interface_with(vip.address)?.filter(|_| !runs_pbx) {
+            found.push(format!(
+                "it has the VIP. If the PBX runs there, migrate there. Otherwise run `ip address flush dev {} to {}`",
+                holder.name, vip.address
+            ));
+        }
+        if !running.never_serves() {
+            found.extend(find_vip_interface(vip).err());
+        }
     }
     for unit in own_units(running, future) {
         if let UnitControl::Systemd { unit } = &unit.control

@@ -7,10 +7,9 @@ use std::net::IpAddr;
 use anyhow::Result;
 use holdfast_config::{Config, Vip};
 use holdfast_health::catalog::{Kind, Problem};
-use holdfast_system::escape;
+use holdfast_system::{escape, interfaces};
 
 use crate::server::fail2ban::{Fail2ban, Jails};
-use crate::server::preflight::network::interfaces;
 use crate::server::{firewall, network_files};
 use holdfast_cluster::server::is_in_servers_network;
 
@@ -40,13 +39,19 @@ pub fn of_server(config: &Config) -> Vec<Problem> {
     found
 }
 
+/// Returns the problems of `of_server` as lines for the operator.
+pub(crate) fn warnings(config: &Config) -> Vec<String> {
+    let line = |problem: &Problem| format!("WARNING: {}. {}", problem.summary, problem.advice);
+    of_server(config).iter().map(line).collect()
+}
+
 /// Returns true if the interface with this address has no other of its family, apart from link-local IPv6 addresses.
 pub fn is_only_address(own: IpAddr) -> bool {
     let is_candidate = |address: &&IpAddr| match address {
         IpAddr::V4(_) => own.is_ipv4(),
         IpAddr::V6(address) => own.is_ipv6() && !address.is_unicast_link_local(),
     };
-    let mut all = interfaces().into_iter().flatten();
+    let mut all = interfaces::list().into_iter().flatten();
     all.any(|it| it.addresses.contains(&own) && it.addresses.iter().filter(is_candidate).count() == 1)
 }
 
@@ -123,11 +128,7 @@ pub(crate) fn prepare_fail2ban(config: &Config, pbx_jails: &[String]) -> Result<
     ))
 }
 
-/// Works like `prepare`, but turns a failure into a warning, for a procedure that can continue without these changes.
-pub fn prepare_or_warn(config: &Config, may_interrupt: bool) -> Vec<String> {
-    or_warning(prepare(config, &[], may_interrupt))
-}
-
+/// Turns a failure of `prepare` into a warning, for a procedure that can continue without its changes.
 pub(crate) fn or_warning(prepared: Result<Vec<String>>) -> Vec<String> {
     prepared.unwrap_or_else(|error| {
         vec![format!(

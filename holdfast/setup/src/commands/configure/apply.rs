@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use crate::install;
+use crate::paths::file_error;
 use crate::server::preflight::network::is_local;
 use clap::Args;
 use holdfast_cluster::client::configure::{WITHIN, findings, problems};
 use holdfast_cluster::client::idle::Interrupts;
-use holdfast_cluster::error::{Error, Result};
+use holdfast_cluster::error::Result;
 use holdfast_config::{Config, settings, text};
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, Change, NodeOutcome, Prepared};
@@ -40,14 +41,8 @@ pub struct Apply {
 
 impl Apply {
     pub fn run(self) -> Result<ExitCode> {
-        let read = |path: PathBuf| {
-            text::read(&path).map_err(|source| Error::File {
-                what: "reading",
-                path,
-                source,
-            })
-        };
-        let text = self.file.clone().map(read).transpose()?;
+        let read = |path: &Path| text::read(path).map_err(|source| file_error("reading", path, source));
+        let text = self.file.as_deref().map(read).transpose()?;
         self.apply(text, true)
     }
 

@@ -5,31 +5,29 @@ use std::time::Duration;
 
 use holdfast_config::same_network;
 use holdfast_health::status::words;
-use holdfast_system::{Limit, Program, interfaces};
+use holdfast_system::{Limit, Program};
+
+use crate::server::preflight::network;
 
 const RESOLVED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Returns each address that other machines could reach, with its prefix length.
-fn networks() -> Vec<(IpAddr, u8)> {
+fn networks() -> impl Iterator<Item = (IpAddr, u8)> {
     let is_usable = |address: &IpAddr| match address {
         IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
         IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
     };
-    let links = interfaces::list().unwrap_or_default().into_iter();
-    let all = links.flat_map(|link| link.addresses.into_iter().zip(link.prefixes));
-    all.filter(|(address, _)| is_usable(address)).collect()
+    network::networks().filter(move |(address, _)| is_usable(address))
 }
 
 pub(crate) fn own() -> Vec<IpAddr> {
-    networks().into_iter().map(|(address, _)| address).collect()
+    networks().map(|(address, _)| address).collect()
 }
 
 /// Returns the prefix length of this server's most specific network that contains the address. A /32 or /128 counts
 /// only if there is no other, because a second address is often configured with that prefix.
 pub(crate) fn prefix_of(address: IpAddr) -> Option<u8> {
-    let containing = networks()
-        .into_iter()
-        .filter(|(own, prefix)| same_network(*own, *prefix, address));
+    let containing = networks().filter(|(own, prefix)| same_network(*own, *prefix, address));
     let host = if address.is_ipv4() { 32 } else { 128 };
     containing
         .map(|(_, prefix)| prefix)

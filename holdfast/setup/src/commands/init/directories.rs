@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use crate::authority::{Authority, Pair, addresses_of};
+use crate::paths::file_error;
 use crate::profile::Profile;
 use holdfast_cluster::error::{Error, Result};
 use holdfast_config::monitoring::WEB_TOKEN;
@@ -18,18 +19,13 @@ pub(super) struct OutputDirectory {
     out: PathBuf,
     /// The temporary directory next to `out`. It is removed on drop unless `finish` has renamed it.
     temporary: PathBuf,
-    finished: bool,
 }
 
 impl OutputDirectory {
     /// Checks that `out` is missing or empty, and creates the temporary directory.
     #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
     pub(super) fn begin(out: &Path) -> Result<Self> {
-        let failed = |source| Error::File {
-            what: "creating",
-            path: out.to_path_buf(),
-            source,
-        };
+        let failed = |source: io::Error| file_error("creating", out, source);
         let out = std::path::absolute(out).map_err(failed)?;
         match fs::read_dir(&out) {
             Ok(mut entries) => {
@@ -52,11 +48,7 @@ impl OutputDirectory {
             fs::create_dir_all(parent).map_err(failed)?;
         }
         create_directory(&temporary)?;
-        Ok(Self {
-            out,
-            temporary,
-            finished: false,
-        })
+        Ok(Self { out, temporary })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -78,7 +70,7 @@ impl OutputDirectory {
     pub(super) fn write_node(&self, config: &Config, authority: &Authority, web_token: &str) -> Result<()> {
         let name = &config.cluster.nodes[config.this].name;
         create_directory(&self.temporary.join(name))?;
-        let Pair { certificate, key } = authority.certify_at(name, &addresses_of(config, name))?;
+        let Pair { certificate, key } = authority.certify(name, &addresses_of(config, name))?;
         file(
             &config.file,
             0o600,
@@ -91,26 +83,18 @@ impl OutputDirectory {
     }
 
     #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
-    pub(super) fn finish(mut self) -> Result<()> {
+    pub(super) fn finish(self) -> Result<()> {
         // rename(2) replaces an empty directory at `out`, and fails if anything else is there.
         let moved = fs::rename(&self.temporary, &self.out);
-        moved.map_err(|source| Error::File {
-            what: "creating",
-            path: self.out.clone(),
-            source,
-        })?;
-        self.finished = true;
-        Ok(())
+        moved.map_err(|source| file_error("creating", &self.out, source))
     }
 }
 
 impl Drop for OutputDirectory {
     #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
     fn drop(&mut self) {
-        if !self.finished {
-            // A failure is ignored, because the error that led here is the one to report.
-            let _ = fs::remove_dir_all(&self.temporary);
-        }
+        // This fails once `finish` has renamed the directory. Otherwise the error that led here is the one to report.
+        let _ = fs::remove_dir_all(&self.temporary);
     }
 }
 
@@ -118,7 +102,7 @@ impl Drop for OutputDirectory {
 #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
 pub(super) fn write_profile(config: &Config, profile: &Profile, placeholders: &Placeholders<'_>) -> Result<()> {
     let opened = OpenOptions::new().append(true).open(&config.file);
-    let opened = opened.map_err(|source| write_error(&config.file, source))?;
+    let opened = opened.map_err(|source| file_error("writing", &config.file, source))?;
     let record = profile.record(&profile.units().map_err(invalid)?, &|text| placeholders.fill(text));
     fill(&opened, &config.file, &format!("\n{}", record.units))?;
     let files = profile.files(&|text| placeholders.fill(text));
@@ -135,11 +119,7 @@ pub(super) fn write_profile(config: &Config, profile: &Profile, placeholders: &P
 #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
 fn create_directory(path: &Path) -> Result<()> {
     let made = DirBuilder::new().mode(0o700).create(path);
-    made.map_err(|source| Error::File {
-        what: "creating",
-        path: path.to_path_buf(),
-        source,
-    })
+    made.map_err(|source| file_error("creating", path, source))
 }
 
 /// Creates a file with `text` and syncs it. The file must not exist, and it has `mode` from the beginning.
@@ -151,19 +131,11 @@ pub fn file(path: &Path, mode: u32, text: &str) -> Result<()> {
 #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
 pub fn create(path: &Path, mode: u32) -> Result<File> {
     let made = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
-    made.map_err(|source| write_error(path, source))
+    made.map_err(|source| file_error("writing", path, source))
 }
 
 /// Writes `text` to the file and syncs it. `path` is only for the error message.
 pub fn fill(mut file: &File, path: &Path, text: &str) -> Result<()> {
     let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-    written.map_err(|source| write_error(path, source))
-}
-
-fn write_error(path: &Path, source: io::Error) -> Error {
-    Error::File {
-        what: "writing",
-        path: path.to_path_buf(),
-        source,
-    }
+    written.map_err(|source| file_error("writing", path, source))
 }

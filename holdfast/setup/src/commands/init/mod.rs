@@ -67,18 +67,13 @@ pub struct Init {
 
 impl Init {
     pub fn run(&self) -> Result<()> {
-        let nodes = self.create(Clock::read())?;
+        let nodes = self.create(|_| true)?;
         output::print(&self.next_steps(&nodes)?)?;
         Ok(())
     }
 
-    /// Creates the directory `out`, with a subdirectory for each node and one for the CA. Returns the nodes.
-    pub fn create(&self, clock: Clock) -> Result<Vec<Node>> {
-        self.create_for(clock, |_| true)
-    }
-
-    /// Like `create`, but only the chosen nodes get a directory and a key.
-    pub(crate) fn create_for(&self, clock: Clock, is_chosen: impl Fn(&Node) -> bool) -> Result<Vec<Node>> {
+    /// Creates the directory `out`, with a subdirectory for each chosen node and one for the CA. Returns all nodes.
+    pub(crate) fn create(&self, is_chosen: impl Fn(&Node) -> bool) -> Result<Vec<Node>> {
         let nodes = parse::nodes(&self.nodes)?;
         let is_ipv6 = nodes.iter().any(|node| node.address.is_ipv6());
         let vip = self.vip.as_deref().map(|vip| parse::vip(vip, is_ipv6)).transpose()?;
@@ -86,7 +81,7 @@ impl Init {
         self.check_profile(profile.as_ref(), vip.map(|(address, _)| address))?;
         let priorities = parse::priorities(&self.priorities, &nodes)?;
         let staged = directories::OutputDirectory::begin(&self.out)?;
-        let (authority, cluster_id) = Authority::new(&self.cluster, clock.now_unix_ms)?;
+        let (authority, cluster_id) = Authority::new(&self.cluster, Clock::read().now_unix_ms)?;
         staged.write_authority(&authority)?;
         let web_token = format!("{:032x}{:032x}\n", rand::random::<u128>(), rand::random::<u128>());
         for this in (0..nodes.len()).filter(|this| is_chosen(&nodes[*this])) {

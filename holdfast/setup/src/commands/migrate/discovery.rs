@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use crate::migrate::{Common, is_shared, ownership};
-use crate::profile::{CERTBOT, Profile};
+use crate::paths::{list_paths, replicated_directories};
+use crate::profile::{CERTBOT, Directories, Profile};
 use crate::server::databases;
 use anyhow::{Result, bail};
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::services;
 use holdfast_config::{ClassRule, Unit, UnitControl, edit};
-use holdfast_health::status::words;
 use holdfast_system::{escape, links};
 
 use holdfast_cluster::terminal::output::say;
@@ -113,8 +113,7 @@ impl Discovery<'_> {
     pub(super) fn compare_named_files(&self, file: &Path, text: &str) -> Result<(String, Vec<PathBuf>)> {
         let (text, compared) = self.with_named_files(file, text, &[])?;
         let future = holdfast_config::parse_without_keys(file, &text)?;
-        let mut replicated: Vec<PathBuf> = binds(&future.units).into_iter().collect();
-        replicated.push(future.mount.path.clone());
+        let replicated = replicated_directories(&future);
         let is_of_pbx = self.ownership();
         let mut unconfirmed = compared.clone();
         unconfirmed.retain(|path| match links::leads_into(path, &replicated) {
@@ -124,10 +123,9 @@ impl Discovery<'_> {
             false => path.is_dir() || !is_of_pbx(path),
         });
         if !compared.is_empty() {
-            let names: Vec<String> = compared.iter().map(escape::path).collect();
             say(&format!(
                 "The servers compare {}, which the PBX's settings name.",
-                words::list(&names)
+                list_paths(&compared)
             ))?;
         }
         if !unconfirmed.is_empty() {
@@ -146,18 +144,13 @@ impl Discovery<'_> {
         added: &[PathBuf],
     ) -> Result<(String, Vec<PathBuf>)> {
         let future = holdfast_config::parse_without_keys(file, text)?;
-        let mut replicated: Vec<PathBuf> = binds(&future.units).into_iter().collect();
+        let mut replicated = replicated_directories(&future);
         replicated.extend_from_slice(added);
-        replicated.push(future.mount.path.clone());
         let common = Common {
             replicated: &replicated,
             units: &future.units,
         };
-        // An error is ignored here, because `Self::directories` reports it.
-        let named = self
-            .profile
-            .and_then(|profile| profile.directories().ok())
-            .unwrap_or_default();
+        let named = paths_in_settings(self.profile);
         let shared = named.replicated.iter().filter(|directory| is_shared(directory));
         let needs = shared.chain(&named.files).filter_map(|path| common.need_of(path));
         let compared: BTreeSet<PathBuf> = needs.flat_map(|need| need.compared).collect();
@@ -211,11 +204,7 @@ impl Discovery<'_> {
             path: directory.iter().skip(1).collect(),
             class: "database".to_owned(),
         };
-        // An error is ignored here, because `Self::directories` reports it.
-        let found = self
-            .profile
-            .and_then(|profile| profile.directories().ok())
-            .unwrap_or_default();
+        let found = paths_in_settings(self.profile);
         self.databases().map(rule).chain(found.classes).collect()
     }
 
@@ -249,12 +238,14 @@ impl Discovery<'_> {
             text = edit::with_paths(file, &text, (index, "compare"), &settings)?;
         }
         let recognised = Profile::of_units(&self.units);
-        let found = self
-            .profile
-            .or(recognised.as_ref())
-            .and_then(|profile| profile.directories().ok());
-        let mut local = found.unwrap_or_default().local;
+        let mut local = paths_in_settings(self.profile.or(recognised.as_ref())).local;
         local.retain(|path| bound.iter().any(|bind| path.starts_with(bind) && path != bind));
         Ok(edit::with_paths(file, &text, (self.main_unit(), "keep_local"), &local)?)
     }
+}
+
+/// Returns what the profile finds in the PBX's settings. An error is ignored, because `Discovery::directories` reports it.
+fn paths_in_settings(profile: Option<&Profile>) -> Directories {
+    let found = profile.and_then(|profile| profile.directories().ok());
+    found.unwrap_or_default()
 }

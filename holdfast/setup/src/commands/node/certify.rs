@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::authority::{Authority, Pair, addresses_of};
 use anyhow::{Context as _, bail};
 use clap::Args;
-use holdfast_config::{atomic_file, tls_files};
+use holdfast_config::{Config, atomic_file, tls_files};
 use holdfast_system::clock::Clock;
 
 use super::change::Here;
@@ -42,14 +42,7 @@ impl Certify {
             let names: Vec<&str> = config.cluster.nodes.iter().map(|known| known.name.as_str()).collect();
             bail!("--node: expected one of {}; got {node:?}", names.join(", "));
         }
-        let pair = Authority::load(&self.ca, now)?.certify_at(node, &addresses_of(&config, node))?;
-        if let Some(why) = tls_files::refusal(&config.tls.ca, &pair.certificate, node, now) {
-            bail!(
-                "the CA in {} is not trusted by {} ({why}); name this cluster's CA with --ca",
-                self.ca.display(),
-                config.tls.ca.display()
-            );
-        }
+        let pair = certify_trusted(&Authority::load(&self.ca, now)?, &self.ca, &config, node)?;
         let Some(out) = &self.out else {
             install(&config.tls.cert, &config.tls.key, &pair)?;
             print(&format!(
@@ -68,6 +61,20 @@ impl Certify {
         ))?;
         Ok(())
     }
+}
+
+/// Creates a node's key and certificate, and fails if the cluster would not accept them. `ca` is the directory of the
+/// `authority`.
+pub(super) fn certify_trusted(authority: &Authority, ca: &Path, config: &Config, node: &str) -> anyhow::Result<Pair> {
+    let pair = authority.certify(node, &addresses_of(config, node))?;
+    if let Some(why) = tls_files::refusal(&config.tls.ca, &pair.certificate, node, Clock::read().now_unix_ms) {
+        bail!(
+            "the CA in {} is not trusted by {} ({why}); name this cluster's CA with --ca",
+            ca.display(),
+            config.tls.ca.display()
+        );
+    }
+    Ok(pair)
 }
 
 /// Replaces this node's key and certificate. Both are written before either is renamed into place. If the daemon reads

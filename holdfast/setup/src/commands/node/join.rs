@@ -28,7 +28,7 @@ use holdfast_cluster::commands::screen::{Flags, Screen};
 use holdfast_cluster::server::files::file;
 use holdfast_cluster::terminal::output::{complain, say};
 use holdfast_cluster::terminal::question;
-use holdfast_cluster::terminal::target::{self, block_on};
+use holdfast_cluster::terminal::target;
 
 #[derive(Args)]
 pub struct Join {
@@ -97,8 +97,7 @@ impl Join {
         let config = if into.join(install::CONFIG).exists() {
             install::write(into, &[], |config| install::check_machine(config, &say))?
         } else {
-            files::install(into, &[file(join::KEY_FILE, 0o600, enrolment::new_key()?)])?;
-            let key = read_pem(&key_file).context("reading join.key")?;
+            let key = kept_key(into)?;
             let (ca, answer) = target::run(enrolment::enrol(token, &key))?;
             with_backups = answer
                 .configuration
@@ -134,20 +133,19 @@ impl Join {
             .parse()
             .context("the token has no valid address for this machine")?;
         ensure_address_is_local(&token.node, own)?;
-        // Store the secret before the token is redeemed with it. `files::install` keeps that of an earlier run.
+        // Store the secret before the token is redeemed with it.
         let was_begun = key_file.exists();
-        files::install(into, &[file(join::KEY_FILE, 0o600, enrolment::new_key()?)])?;
-        let secret = read_pem(&key_file).context("reading join.key")?;
+        let secret = kept_key(into)?;
         let identity = match into.join(install::CONFIG).exists() {
             true => Ok(installed_identity(into)?),
-            false => block_on(async { Ok(redeem::redeem(token, own, &secret).await) })?,
+            false => target::run(redeem::redeem(token, own, &secret)),
         };
         // The cluster has refused the token, so the secret that this run has created is of no use.
         if !was_begun && identity.as_ref().is_err_and(|error| error.is::<redeem::Refused>()) {
             std::fs::remove_file(&key_file).context("removing join.key")?;
         }
         let identity = identity?;
-        let theirs = block_on(async { Ok(redeem::configuration(token, own, &identity).await) })??;
+        let theirs = target::run(redeem::configuration(token, own, &identity))?;
         let with_backups = theirs.backup_timer;
         let file = into.join(install::CONFIG);
         let (all, config) = match file.exists() {
@@ -245,6 +243,12 @@ impl Join {
         install::offer_ports(config, |prompt| Ok(self.open_ports || question::confirm(prompt)?), &say)?;
         install::start(config, with_backups, self.no_start, &say)
     }
+}
+
+/// Returns the key in `join.key`. It writes a new one first, unless an earlier run has done so.
+fn kept_key(into: &Path) -> anyhow::Result<String> {
+    files::install(into, &[file(join::KEY_FILE, 0o600, enrolment::new_key()?)])?;
+    read_pem(&into.join(join::KEY_FILE)).context("reading join.key")
 }
 
 /// Reads the identity that an interrupted `join` has written.

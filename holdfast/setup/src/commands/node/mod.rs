@@ -39,8 +39,8 @@ pub enum Node {
     ///
     /// It also exits with 1 if the other two nodes could not go on without this one. While one of them is catching up, it
     /// first waits for up to five minutes, or as `--timeout` and `--no-wait` say. The node stays drained after a failure.
-    #[command(name = "drain", after_help = "Example:\n  holdfast node drain n2")]
-    DrainWhen {
+    #[command(after_help = "Example:\n  holdfast node drain n2")]
+    Drain {
         #[command(flatten)]
         idle: holdfast_cluster::commands::idle::WhenIdle,
         #[command(flatten)]
@@ -48,8 +48,6 @@ pub enum Node {
         #[command(flatten)]
         wait: holdfast_cluster::commands::outcome::WaitForPbx,
     },
-    #[command(skip)]
-    Drain(Drain),
     /// Let a drained node become active again
     #[command(after_help = "Example:\n  holdfast node undrain n2")]
     Undrain(Drain),
@@ -66,8 +64,7 @@ impl Node {
             Self::Remove(command) => command.run(),
             Self::Prepare(prepare) => prepare.run(),
             Self::Certify(certify) => certify.run(),
-            Self::DrainWhen { idle, drain, wait } => Ok(drain.drain_when(&idle, &wait)?),
-            Self::Drain(command) => Ok(command.drain()?),
+            Self::Drain { idle, drain, wait } => Ok(drain.drain_when(&idle, &wait)?),
             Self::Undrain(command) => Ok(command.undrain()?),
             Self::BeforeUninstall(target) => uninstall::ensure_harmless(&target),
         }

@@ -50,11 +50,7 @@ impl Prepare {
             &say,
         )?;
         lines.extend(install::provision(&config, false));
-        lines.extend(
-            survey::of_server(&config)
-                .iter()
-                .map(|problem| format!("WARNING: {}. {}", problem.summary, problem.advice)),
-        );
+        lines.extend(survey::warnings(&config));
         if lines.is_empty() && !has_opened {
             lines.push("This server needs no change.".to_owned());
         }

@@ -4,7 +4,6 @@
 //! The token is one from `holdfast node replace`. Its `doors` are the other nodes, and its `issuer` is the one that
 //! created it and keeps the new node's key.
 
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -39,16 +38,9 @@ pub(super) fn identity(token: &JoinToken) -> Identity {
 }
 
 /// The cluster has refused the token, so this machine has not used it.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub(super) struct Refused(String);
-
-impl fmt::Display for Refused {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Refused {}
 
 /// Fetches the node's identity from the token's issuer. `own` is this machine's address. `machine` is a secret of this
 /// machine, with which it can repeat the request.

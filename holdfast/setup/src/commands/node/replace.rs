@@ -7,16 +7,16 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::authority::{Authority, Pair, addresses_of};
-use anyhow::{Context as _, bail};
+use crate::authority::{Authority, Pair};
+use anyhow::Context as _;
 use clap::Args;
 use holdfast_cluster::node::invitation::{Invitation, token_name};
-use holdfast_config::tls_files;
 use holdfast_proto::control::JoinToken;
 use holdfast_proto::control::change_request::Change;
 use holdfast_replicator::runtime::net::key_fingerprint;
 use holdfast_system::clock::Clock;
 
+use super::certify::certify_trusted;
 use super::change::{Here, change, describe_adoption, find, member_at};
 use super::{pem, token};
 use crate::commands::init::directories;
@@ -57,15 +57,8 @@ impl Replace {
         for node in config.cluster.nodes.iter_mut().filter(|node| node.name == self.node) {
             node.address = member.address.parse().unwrap_or(node.address);
         }
-        let pair = authority.certify_at(&self.node, &addresses_of(&config, &self.node))?;
         // Check that the cluster would accept the new certificate, before anything is changed.
-        if let Some(why) = tls_files::refusal(&config.tls.ca, &pair.certificate, &self.node, now) {
-            bail!(
-                "the CA in {} is not trusted by {} ({why}); name this cluster's CA with --ca",
-                self.ca.display(),
-                config.tls.ca.display()
-            );
-        }
+        let pair = certify_trusted(&authority, &self.ca, &config, &self.node)?;
         // The token carries every CA that the nodes trust. There are several while the cluster changes from one CA to
         // the next.
         let trusted = holdfast_config::text::read_pem(&config.tls.ca);

@@ -15,7 +15,6 @@ use holdfast_cluster::server::left;
 use holdfast_config::monitoring::{WEB_PORT, WEB_TOKEN};
 use holdfast_config::{Config, edit};
 use holdfast_proto::control::SharedFile;
-use holdfast_system::clock::Clock;
 use holdfast_system::escape;
 
 use crate::commands::init::{Init, Placeholders, Profile, addresses, parse};
@@ -109,7 +108,7 @@ impl Options {
             virtual_machines: self.virtual_machines,
             priorities: self.priorities.clone(),
         };
-        init.create_for(Clock::read(), |node| *node == own)?;
+        init.create(|node| *node == own)?;
         let read = |directory: &str, name: &str| fs::read_to_string(init.out.join(directory).join(name));
         let mut all = Vec::new();
         for (directory, name, mode) in [

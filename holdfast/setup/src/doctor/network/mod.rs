@@ -9,8 +9,9 @@ pub(super) mod redirects;
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
 
-use crate::server::preflight::network::{find_vip_interface, interfaces, is_local};
+use crate::server::preflight::network::{find_vip_interface, is_local};
 use holdfast_config::{Config, defaults};
+use holdfast_system::interfaces;
 
 use super::finding::{Check, Finding};
 use super::node::Node;
@@ -102,7 +103,7 @@ fn vip(config: &Config, node: &Node) -> Option<Finding> {
     let Some(vip) = &config.vip else {
         return Some(VIP.skipped("No VIP is configured.", ""));
     };
-    let interfaces = interfaces().ok().filter(|_| node.is_valid("vip"))?;
+    let interfaces = interfaces::list().ok().filter(|_| node.is_valid("vip"))?;
     let chosen = find_vip_interface(vip).ok()?;
     let interface = interfaces.iter().find(|interface| interface.name == chosen)?;
     let name = &interface.name;

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use holdfast_config::{Config, Vip, is_routed, same_network};
 
 use crate::doctor::finding::{Finding, SITE};
+use crate::server::preflight::network::networks;
 
 pub(in crate::doctor) fn check(config: &Config) -> Vec<Finding> {
     let vips = config.vip.iter().flat_map(Vip::addresses);
@@ -20,11 +21,7 @@ pub(in crate::doctor) fn check(config: &Config) -> Vec<Finding> {
 /// Returns the name of a node on this node's network.
 fn neighbour(config: &Config) -> Option<&str> {
     let own = &config.cluster.nodes[config.this];
-    let links = holdfast_system::interfaces::list().ok()?;
-    let mut networks = links
-        .into_iter()
-        .flat_map(|link| link.addresses.into_iter().zip(link.prefixes));
-    let (_, prefix) = networks.find(|(address, _)| *address == own.address)?;
+    let (_, prefix) = networks().find(|(address, _)| *address == own.address)?;
     let mut peers = config
         .cluster
         .nodes

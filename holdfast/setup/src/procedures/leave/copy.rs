@@ -29,7 +29,7 @@ const BLOCK_BYTES: u64 = 4096;
 /// `--to` must not be below these directories. systemd hides them from many services, or empties them.
 const UNSUITABLE: [&str; 5] = ["/home", "/root", "/run", "/tmp", "/var/tmp"];
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct LocalCopy {
     mount: PathBuf,
     /// The directories in the units' `binds`.

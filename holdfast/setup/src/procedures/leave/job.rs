@@ -39,7 +39,7 @@ use holdfast_cluster::procedure::{Context, cluster};
 /// advance.
 const HOLDFAST_STOP: Duration = Duration::from_secs(2);
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Job {
     copy: LocalCopy,
     /// Each VIP, followed by its interface.
@@ -148,22 +148,14 @@ impl Job {
     ) -> Result<(Self, Vec<String>)> {
         let copy = LocalCopy::new(config, to, accept)?;
         let found = copy.obstacles(cx.console)?;
-        let addresses = leaving::addresses(config)?;
-        let start = start.map(shell).transpose()?;
-        Ok((
-            Self {
-                copy,
-                addresses,
-                tags: Vec::new(),
-                start,
-                starts_pbx,
-                enabled: Vec::new(),
-                has_stand_in: false,
-                pass_time: Duration::ZERO,
-                read_only: None,
-            },
-            found,
-        ))
+        let job = Self {
+            copy,
+            addresses: leaving::addresses(config)?,
+            start: start.map(shell).transpose()?,
+            starts_pbx,
+            ..Self::default()
+        };
+        Ok((job, found))
     }
 
     fn perform(&mut self, cx: &Context<'_>, config: &Config, action: &Action, has_left: bool) -> Result<()> {

@@ -5,7 +5,7 @@
 //! directory over a local one, on the active node. A node that still has a link at the path of a bind serves as before,
 //! so the configuration is changed first, and each node's links are replaced afterwards.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use holdfast_cluster::server::local_directories::{binds, list};
@@ -14,13 +14,14 @@ use holdfast_health::status::Key;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_system::escape;
 
+use super::steps::{final_pass, on_peer, with_retries};
 use super::{GUARDS_WITHIN, Job, NAME};
 use crate::migrate::Data;
+use crate::paths::list_paths;
 use holdfast_cluster::procedure::runner::{Action, Check, Effect, Procedure, Step};
 use holdfast_cluster::procedure::session::Session;
 use holdfast_cluster::procedure::{Context, Ended};
 
-const RETRIES: usize = 5;
 /// The list of the added files must fit into one gRPC message.
 const LISTED_BYTES_MAX: usize = 3 << 20;
 
@@ -91,13 +92,7 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
         .into_iter()
         .filter(|directory| !directory.starts_with(&config.mount.path));
     let all = Data::Bound(present.clone()).with(outside.collect());
-    let added = Data::Bound(
-        all.directories()
-            .iter()
-            .filter(|directory| !present.contains(directory))
-            .cloned()
-            .collect::<Vec<_>>(),
-    );
+    let added = Data::Bound(all.besides(&present));
     if !has_links && added.directories().is_empty() {
         cx.say("The cluster replicates that already. Nothing was changed.");
         return Ok(Ended::Unchanged);
@@ -107,7 +102,10 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
         return Ok(Ended::Unchanged);
     }
     if !added.directories().is_empty() {
-        cx.say(&format!("The cluster also takes in {}.", added.names(Path::to_owned)));
+        cx.say(&format!(
+            "The cluster also takes in {}.",
+            list_paths(added.directories())
+        ));
     }
     // The peers compare this list with their own directories, to find files that the new binds would hide.
     let mut files = if accept { Vec::new() } else { list(added.directories()) };
@@ -139,21 +137,13 @@ pub fn procedure(names: &[&str], this: usize, has_links: bool) -> Procedure {
     let stop = vec![Key::Stop.to_string()];
     let is_active = Check::IsActive(names[this].to_owned());
     let start = Action::Release(stop.clone());
-    let with_retries = |step| Step {
-        retries: RETRIES,
-        ..step
-    };
     let unlink = |node: usize| {
         Step::new(
             format!("Preparing the local directories of {}", names[node]),
             [Action::Unlink(node), Action::InstallJobs(node)],
         )
     };
-    let on_peer = |node| Step {
-        guards: vec![Check::Answers(node)],
-        node: Some(node),
-        ..unlink(node)
-    };
+    let [one, other] = [1, 2].map(|step| (this + step) % 3);
     let mut accepted: Vec<_> = (0..3).map(Check::AcceptsMigration).collect();
     accepted.extend([Check::AcceptsConfiguration, is_active.clone()]);
     let steps = vec![
@@ -170,12 +160,7 @@ pub fn procedure(names: &[&str], this: usize, has_links: bool) -> Procedure {
             effect: Effect::Stops,
             ..Step::new("Stopping the PBX", [Action::Give(stop)])
         },
-        Step {
-            evidence: Some(Check::DataIsUnused),
-            is_volatile: true,
-            patience_s: super::steps::UNUSED_WITHIN_S,
-            ..Step::new("Making the final pass", [Action::FinalPass])
-        },
+        final_pass(),
         with_retries(Step {
             commits: Some(Check::HasBinds),
             ..Step::new("Configuring the binds", [Action::Configure])
@@ -186,8 +171,8 @@ pub fn procedure(names: &[&str], this: usize, has_links: bool) -> Procedure {
             effect: Effect::Starts,
             ..Step::new("Starting the PBX", [start])
         }),
-        on_peer((this + 1) % 3),
-        on_peer((this + 2) % 3),
+        on_peer(one, unlink(one)),
+        on_peer(other, unlink(other)),
         Step::check_service(),
     ];
     Procedure::new(

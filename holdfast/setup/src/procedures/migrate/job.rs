@@ -10,6 +10,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::paths::list_paths;
 use crate::server::migration;
 use crate::server::network_files;
 use crate::server::preflight::network::is_local;
@@ -27,7 +28,7 @@ use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 use serde::{Deserialize, Serialize};
 
-use crate::import::{self, Import};
+use crate::import::{self, Import, Imported};
 use crate::migrate::old_pbx::OldPbx;
 use crate::migrate::{Data, left_behind};
 use crate::{install, unit_check};
@@ -381,15 +382,12 @@ impl Job {
             return Ok(format!("Phones must then use the cluster's VIP, {vip}."));
         }
         if is_local(vip) {
-            let files: Vec<_> = network_files::editable_files(&cx.config()?, &vips)
-                .iter()
-                .map(escape::path)
-                .collect();
+            let files = network_files::editable_files(&cx.config()?, &vips);
             return Ok(match files.is_empty() {
                 true => format!("Holdfast then manages {vip}. Afterwards, remove it from whatever assigns it at boot."),
                 false => format!(
                     "Holdfast then manages {vip}. It removes the address from {}, and keeps a copy below {}.",
-                    words::list(&files),
+                    list_paths(&files),
                     escape::path(cx.config_file.with_file_name("replaced"))
                 ),
             });
@@ -403,9 +401,9 @@ impl Job {
         ))
     }
 
-    /// Returns one pass of the import of one directory. `last` is true for the final pass.
-    fn import_pass<'a>(&'a self, source: &'a Path, last: bool) -> Import<'a> {
-        Import {
+    /// Makes one pass of the import of one directory. `last` is true for the final pass.
+    fn import_pass(&self, cx: &Context<'_>, source: &Path, last: bool) -> Result<Imported> {
+        let import = Import {
             source,
             mount: &self.mount,
             into: self.data.path_in_mount(source),
@@ -413,7 +411,10 @@ impl Job {
             accept: self.accept && last,
             thorough: false,
             report: None,
-        }
+            others: self.data.directories(),
+            keeps_markers: true,
+        };
+        import.run(cx.console)
     }
 
     /// Imports the data in two passes while the PBX runs. The second copies only the changes, so it shows how long the
@@ -426,11 +427,7 @@ impl Job {
             let began = Stopwatch::start();
             findings.clear();
             for directory in &self.existing_directories() {
-                let imported = self.import_pass(directory, false).run_among(
-                    self.data.directories(),
-                    cx.console,
-                    &mut Vec::new(),
-                )?;
+                let imported = self.import_pass(cx, directory, false)?;
                 ensure!(
                     self.accept || !imported.has_problems,
                     "{}Fix these files, or leave them out with --accept.",
@@ -548,13 +545,10 @@ impl Job {
                 .with_context(|| format!("creating {}", escape::path(directory)))?;
         }
         for directory in self.data.directories() {
-            let mut volumes = Vec::new();
-            let imported =
-                self.import_pass(directory, true)
-                    .run_among(self.data.directories(), cx.console, &mut volumes)?;
+            let imported = self.import_pass(cx, directory, true)?;
             imported.findings.lines().for_each(|line| cx.say(line));
             ensure!(imported.is_whole, "the final pass is incomplete");
-            self.volumes.insert(directory.clone(), volumes);
+            self.volumes.insert(directory.clone(), imported.volumes);
         }
         Ok(())
     }

@@ -9,13 +9,13 @@ mod late_classes;
 mod own_jobs;
 mod steps;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::paths::list_paths;
 use crate::server::comparison;
 use anyhow::{Result, anyhow, ensure};
 use holdfast_config::{Config, UnitControl};
-use holdfast_health::status::words;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_system::escape;
 
@@ -36,10 +36,9 @@ pub struct Migration<'a> {
     pub data: &'a Data,
     /// Returns the further directories that the PBX's own settings name.
     pub discover: &'a dyn Fn() -> Result<Vec<PathBuf>>,
-    /// Returns this node's future configuration and the profile's files. It may ask the operator.
-    pub request: &'a dyn Fn(&Data) -> Result<MigrateRequest>,
-    /// Returns the compared files of that request that the migration must not copy to the other servers.
-    pub unconfirmed_files: &'a dyn Fn() -> Vec<PathBuf>,
+    /// Returns this node's future configuration and the profile's files, and the compared files that the migration must
+    /// not copy to the other servers. It may ask the operator.
+    pub request: &'a dyn Fn(&Data) -> Result<(MigrateRequest, Vec<PathBuf>)>,
     /// This node's configuration with the classes that it lacks and with `new_timeout`, if that changes it.
     pub with_classes: Option<String>,
     /// The election timeout that suits this PBX better than the present one.
@@ -58,20 +57,18 @@ impl Migration<'_> {
         // An unfinished migration that cannot be undone is continued instead of beginning a new one.
         if let Some(earlier) = session.undo_earlier::<Job>()? {
             let job: Job = earlier.job()?;
-            if !job.is_conversion {
-                let named = job
-                    .data
-                    .directories()
-                    .iter()
-                    .filter(|directory| !job.discovered.contains(directory));
-                ensure_same(data, &named.collect::<Vec<_>>(), !cx.is_dry_run)?;
-            }
+            let begun = job.data.besides(&job.discovered);
+            ensure!(
+                job.is_conversion || (!cx.is_dry_run && begun == data.directories()),
+                "the migration of {} is unfinished. Run `holdfast procedure continue`, or repeat the command with the same directories",
+                list_paths(&begun)
+            );
             cx.say("Continuing the unfinished migration. Options do not change it.");
             return session.resume::<Job>(earlier);
         }
         let config = cx.config()?;
         if stage(&config, data)? == Stage::Finished {
-            let name = data.names(Path::to_owned);
+            let name = list_paths(data.directories());
             cx.say(&match session.has_waited {
                 true => format!("The migration of {name} has ended; see `holdfast status`."),
                 false => format!("The cluster already has {name}. Nothing was changed."),
@@ -79,19 +76,14 @@ impl Migration<'_> {
             return Ok(Ended::Unchanged);
         }
         let data = &data.with((self.discover)()?);
-        let request = (self.request)(data)?;
+        let (request, unconfirmed_files) = (self.request)(data)?;
         let mut job = Job::new(data.clone(), &config, request, cx.is_confirmed || cx.is_dry_run);
         job.accept = self.accept;
         job.with_classes = self.with_classes.clone();
-        job.unconfirmed_files = (self.unconfirmed_files)();
+        job.unconfirmed_files = unconfirmed_files;
         job.awaits_prerequisites = [true; 3];
-        job.discovered = data
-            .directories()
-            .iter()
-            .filter(|directory| !self.data.directories().contains(directory))
-            .cloned()
-            .collect::<Vec<_>>();
-        cx.say(&format!("The cluster takes in {}.", data.names(Path::to_owned)));
+        job.discovered = data.besides(self.data.directories());
+        cx.say(&format!("The cluster takes in {}.", list_paths(data.directories())));
         let mut found = self.survey(&config, &mut job)?;
         if cx.is_dry_run {
             job.show_consequences(cx)?;
@@ -142,21 +134,6 @@ impl Migration<'_> {
     }
 }
 
-/// Fails unless the unfinished migration of the directories `begun` may be continued, and `data` has the same ones.
-fn ensure_same(data: &Data, begun: &[impl AsRef<Path>], may_continue: bool) -> Result<()> {
-    ensure!(
-        may_continue && begun.iter().map(AsRef::as_ref).eq(data.directories()),
-        "the migration of {} is unfinished. Run `holdfast procedure continue`, or repeat the command with the same directories",
-        words::list(
-            &begun
-                .iter()
-                .map(|directory| escape::path(directory.as_ref()))
-                .collect::<Vec<_>>()
-        )
-    );
-    Ok(())
-}
-
 /// Returns the stage at which a migration without a record begins.
 fn stage(config: &Config, data: &Data) -> Result<Stage> {
     // Release 0.2.0 kept no record, only this file. The old data may be set aside already, so nothing may be imported.
@@ -168,5 +145,5 @@ fn stage(config: &Config, data: &Data) -> Result<Stage> {
         escape::path(&marker)
     );
     let stage = data.facts(config).stage();
-    stage.map_err(|why| anyhow!("cannot migrate {}: {why}", data.names(Path::to_owned)))
+    stage.map_err(|why| anyhow!("cannot migrate {}: {why}", list_paths(data.directories())))
 }

@@ -22,7 +22,7 @@ const RETRIES: usize = 5;
 /// A restart may have to open a large store, or wait for the operator.
 const RESTART_WITHIN_S: u64 = 180;
 /// How long to wait until nothing uses the data. A process that only happened to have a file open has ended by then.
-pub(super) const UNUSED_WITHIN_S: u64 = 5;
+const UNUSED_WITHIN_S: u64 = 5;
 
 /// The facts that determine the steps of one migration.
 pub struct Plan<'a> {
@@ -138,12 +138,7 @@ impl Plan<'_> {
                 patience_s: UNUSED_WITHIN_S,
                 ..Step::new("Stopping the PBX", [Action::DisableOldPbx, Action::StopOldPbx])
             },
-            Step {
-                evidence: Some(Check::DataIsUnused),
-                is_volatile: true,
-                patience_s: UNUSED_WITHIN_S,
-                ..Step::new("Making the final pass", [Action::FinalPass])
-            },
+            final_pass(),
             Step {
                 guards: self.peers().map(Check::Answers).into(),
                 commits: Some(Check::DataIsSetAside),
@@ -157,15 +152,6 @@ impl Plan<'_> {
     /// Returns the steps after the point of no return, during which the cluster's copy is valid.
     fn on_new_data(&self) -> Vec<Step> {
         let name = |node: usize| self.names[node];
-        let with_retries = |step| Step {
-            retries: RETRIES,
-            ..step
-        };
-        let on_peer = |node, step| Step {
-            guards: vec![Check::Answers(node)],
-            node: Some(node),
-            ..step
-        };
         let restart = |node| {
             Step::until(
                 format!("Putting the configuration into effect on {}", name(node)),
@@ -221,5 +207,30 @@ impl Plan<'_> {
         }
         steps.push(Step::check_service());
         steps
+    }
+}
+
+pub(super) fn with_retries(step: Step) -> Step {
+    Step {
+        retries: RETRIES,
+        ..step
+    }
+}
+
+/// Returns the step as one that concerns this peer, which must answer.
+pub(super) fn on_peer(node: usize, step: Step) -> Step {
+    Step {
+        guards: vec![Check::Answers(node)],
+        node: Some(node),
+        ..step
+    }
+}
+
+pub(super) fn final_pass() -> Step {
+    Step {
+        evidence: Some(Check::DataIsUnused),
+        is_volatile: true,
+        patience_s: UNUSED_WITHIN_S,
+        ..Step::new("Making the final pass", [Action::FinalPass])
     }
 }

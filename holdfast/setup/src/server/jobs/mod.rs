@@ -14,6 +14,7 @@ mod usage;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use crate::paths::replicated_directories;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_cluster::server::left::Left;
 use holdfast_config::Config;
@@ -27,7 +28,6 @@ use self::files::{Disk, File, Source};
 pub use self::inventory::Inventory;
 use self::text::Obstacle;
 use self::usage::Usage;
-use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::services;
 
 /// FusionPBX's installer writes its password for the database into these nightly jobs.
@@ -60,9 +60,8 @@ impl Server {
         if commands.any(|(_, words)| words[0].ends_with("/freepbx/crontab.sh")) {
             of_profile.extend(["/var/spool/cron/crontabs/asterisk", "/var/spool/cron/asterisk"].map(PathBuf::from));
         }
-        let directories = binds(units).into_iter();
         Some(Self {
-            disk: Disk::new("/".into(), directories.chain([config.mount.path.clone()]).collect()),
+            disk: Disk::new("/".into(), replicated_directories(config)),
             of_profile,
             services: services::of(units).map(str::to_owned).collect(),
         })

@@ -14,7 +14,7 @@ use holdfast_system::safe_path::RootedPath;
 
 use super::edit::Format;
 use super::{assigning, is_leased, text_of};
-use crate::server::preflight::network::interfaces;
+use crate::server::preflight::network::interface_with;
 use holdfast_cluster::server::{output, run, services};
 
 /// This file exists from the edit of a network file until its reload. A boot empties /run, and so ends it too.
@@ -48,8 +48,7 @@ pub(super) enum Manager {
 impl Manager {
     /// Returns the manager of the interface that has this address. ifupdown is none, because it remembers nothing.
     pub(super) fn of(address: IpAddr) -> Option<Self> {
-        let mut all = interfaces().ok()?.into_iter();
-        let interface = all.find(|interface| interface.addresses.contains(&address))?.name;
+        let interface = interface_with(address).ok()??.name;
         let index = text_of(format!("/sys/class/net/{interface}/ifindex"));
         if text_of(format!("/run/systemd/netif/links/{}", index.trim())).contains("NETWORK_FILE=") {
             return Some(Self::Networkd);

@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use holdfast_config::{Config, Vip, VipAddress, atomic_file, same_network, text};
-use holdfast_system::escape;
+use holdfast_system::{escape, interfaces};
 
 use super::edit::{self, Format};
 use super::reload::{Manager, set_remembered};
 use super::{assigning, cloud_init, is_leased, shown};
-use crate::server::preflight::network::interfaces;
 use holdfast_cluster::server::file_copy::Replaced;
 use holdfast_cluster::server::{is_in_servers_network, run, services};
 
@@ -118,7 +117,7 @@ fn edits(config: &Config, vips: &Vip, vip: &VipAddress) -> Vec<Edit> {
 /// to reach its gateway.
 fn heir(config: &Config, vips: &Vip, vip: &VipAddress) -> Option<IpAddr> {
     let own = config.cluster.nodes[config.this].address;
-    let mut all = interfaces().ok()?;
+    let mut all = interfaces::list().ok()?;
     if let Some(holder) = all
         .iter()
         .position(|interface| interface.addresses.contains(&vip.address))

@@ -23,21 +23,11 @@ pub fn remarks(config: &Config, unit: &Unit) -> Option<Remarks> {
         ("HOLDFAST_UNIT", unit.name.clone()),
         ("PWD", compose.directory().display().to_string()),
     ]);
-    let variables = Vec::from_iter(variables.map(|(name, value)| format!("{name}={value}")));
-    let files = Vec::from_iter(
-        compose
-            .files()
-            .into_iter()
-            .map(|file| format!("--file={}", file.display())),
-    );
-    let program = with_engine(compose, Compose::find().ok()?.words);
-    let words = [
-        &["env".to_owned()][..],
-        &variables,
-        &program,
-        &files,
-        &["config".to_owned()],
-    ];
-    let text = output(&words.concat()).ok()?;
+    let mut words = vec!["env".to_owned()];
+    words.extend(variables.map(|(name, value)| format!("{name}={value}")));
+    words.extend(with_engine(compose, Compose::find().ok()?.words));
+    words.extend(compose.files().iter().map(|file| format!("--file={}", file.display())));
+    words.push("config".to_owned());
+    let text = output(&words).ok()?;
     Some(review(&text, unit, mount, &replicated))
 }

@@ -16,14 +16,6 @@ use super::{Daemon, Machine};
 /// The timeout for a connection. It allows for one lost SYN packet.
 const CONNECT_WITHIN: Duration = Duration::from_millis(2500);
 
-#[derive(Debug, Clone)]
-pub struct Interface {
-    pub name: String,
-    pub addresses: Vec<IpAddr>,
-    /// True if the interface is up and has a carrier.
-    pub has_link: bool,
-}
-
 impl Machine<'_> {
     pub(super) fn network(&mut self) {
         if self.daemon == Daemon::InOtherNamespace {
@@ -202,12 +194,15 @@ pub(crate) fn choose<'a>(vip: &Vip, links: &'a [Link]) -> Result<&'a Link, Strin
     }
 }
 
-/// The network interfaces of this machine.
-pub fn interfaces() -> io::Result<Vec<Interface>> {
-    let convert = |link: Link| Interface {
-        name: link.name,
-        addresses: link.addresses,
-        has_link: link.has_link,
-    };
-    Ok(interfaces::list()?.into_iter().map(convert).collect())
+/// Returns the first interface that has this address.
+pub(crate) fn interface_with(address: IpAddr) -> io::Result<Option<Link>> {
+    Ok(interfaces::list()?
+        .into_iter()
+        .find(|link| link.addresses.contains(&address)))
+}
+
+/// Returns each address of this machine with its prefix length, or none if the interfaces cannot be listed.
+pub(crate) fn networks() -> impl Iterator<Item = (IpAddr, u8)> {
+    let links = interfaces::list().unwrap_or_default().into_iter();
+    links.flat_map(|link| link.addresses.into_iter().zip(link.prefixes))
 }
