@@ -38,7 +38,8 @@ impl Monitor {
             }
             self.traffic.update(name, traffic);
         }
-        self.peer_subscriptions()
+        self.peer_subscriptions
+            .lock()
             .insert(name.to_owned(), response.subscriptions);
         if !response.records.is_empty() {
             self.merge(response.records);

@@ -57,14 +57,15 @@ impl Feed {
     }
 }
 
-/// Returns the daemon's whole history as JSON, oldest first.
-pub async fn as_json(socket: &Path) -> Result<Vec<serde_json::Value>> {
+/// Returns the daemon's whole history, oldest first.
+pub(crate) async fn read_all(daemon: &Daemon) -> Result<Vec<Event>> {
     let mut feed = Feed::default();
-    feed.read(&Daemon::connect(socket.to_owned()).await?, Duration::ZERO)
-        .await?;
-    Ok(feed
-        .take(Duration::ZERO)
-        .iter()
-        .map(|event| serde_json::json!(event))
-        .collect())
+    feed.read(daemon, Duration::ZERO).await?;
+    Ok(feed.take(Duration::ZERO))
+}
+
+/// Returns the same as JSON, from the daemon with this socket.
+pub async fn as_json(socket: &Path) -> Result<Vec<serde_json::Value>> {
+    let events = read_all(&Daemon::connect(socket.to_owned()).await?).await?;
+    Ok(events.iter().map(|event| serde_json::json!(event)).collect())
 }

@@ -15,7 +15,7 @@ use holdfast_proto::control::{ClusterStatus, NodeStatus};
 use holdfast_proto::events::{Record, Subscription};
 use holdfast_system::clock::{boottime_ms, unix_ms};
 use holdfast_system::escape::printable;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::events::journal::{Entry, Journal};
@@ -84,7 +84,7 @@ pub struct Monitor {
     pub(crate) snapshot: watch::Sender<Option<Arc<Snapshot>>>,
     sample_now: Notify,
     /// The alert targets that each peer reported last. They are kept when the peer becomes unreachable.
-    peer_subscriptions: Mutex<BTreeMap<String, Vec<Subscription>>>,
+    pub(crate) peer_subscriptions: Mutex<BTreeMap<String, Vec<Subscription>>>,
     /// The faults of monitoring itself, by the name of the part.
     faults: Mutex<BTreeMap<&'static str, Problem>>,
     /// The sequence number of the last change of the journal that was written to disk, or whose write failed.
@@ -236,7 +236,7 @@ impl Monitor {
         self.journal.order(&mut event, unix_ms());
         // Any node may come to send the alert, so the event is pending for the targets of all nodes.
         let mut subscriptions = targets::subscriptions(&self.settings().alerts);
-        subscriptions.extend(self.peer_subscriptions().values().flatten().cloned());
+        subscriptions.extend(self.peer_subscriptions.lock().values().flatten().cloned());
         self.merge(vec![Record {
             pending: targets::targets_for(event.severity, &subscriptions),
             event: serde_json::to_string(&event).expect("an event is valid JSON"),
@@ -262,10 +262,6 @@ impl Monitor {
     /// Counts blocks and metadata keys that this node has replaced with a peer's. Several calls become one event.
     pub fn repaired(&self, count: u64) {
         self.counters.repaired_blocks.fetch_add(count, Ordering::Relaxed);
-    }
-
-    pub(crate) fn peer_subscriptions(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Subscription>>> {
-        self.peer_subscriptions.lock()
     }
 
     /// Reports or withdraws a fault of the web server or of an alert target. The PBX is not affected by either.

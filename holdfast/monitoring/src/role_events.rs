@@ -153,7 +153,6 @@ fn record_promotion(monitor: &Monitor, config: &Config, view: &View, recorded: &
 
 /// Describes how `node` became active, as a switchover, a failover or an election.
 fn promotion(node: &str, failover: &Failover) -> Draft {
-    let is_planned = failover.planned;
     let duration_ms = failover.mounted_ms.max(failover.vip_ms).max(failover.units_ms);
     let from = &failover.from;
     let took = words::seconds(duration_ms);
@@ -161,7 +160,7 @@ fn promotion(node: &str, failover: &Failover) -> Draft {
         .calls
         .map(|count| format!(" with {}", words::count(count, "call")));
     let took = took + &calls.unwrap_or_default();
-    let (kind, severity, what) = if is_planned {
+    let (kind, severity, what) = if failover.planned {
         let what = format!("switchover from {from} to {node} in {took}");
         (kind::SWITCHOVER, Severity::Info, what)
     } else if failover.drill && from != node {
@@ -177,17 +176,12 @@ fn promotion(node: &str, failover: &Failover) -> Draft {
         let what = format!("failover from {from} to {node} in {took}: {}", failover.reason);
         (kind::FAILOVER, Severity::Warning, what)
     };
-    let phase = |(name, ms): (&str, Option<u64>)| {
-        let name = match name {
-            "first_write" => return None,
-            "detected" if is_planned => "PBX stopped",
-            "units" => "PBX healthy",
-            "vip" => "VIP",
-            name => name,
-        };
-        Some(format!("{name} {}", words::seconds(ms?)))
-    };
-    let phases: Vec<_> = phases(failover).into_iter().filter_map(phase).collect();
+    let until_healthy = phases(failover)
+        .into_iter()
+        .filter(|(phase, _)| *phase != "first_write");
+    let phases: Vec<_> = until_healthy
+        .filter_map(|(phase, ms)| Some(phase_text(failover, phase, ms?)))
+        .collect();
     let advice = format!(
         "`holdfast status` shows what is wrong with {from}. Keep both other nodes running until it is ready again."
     );
@@ -197,4 +191,16 @@ fn promotion(node: &str, failover: &Failover) -> Draft {
         .with("failover", failover_json(node, failover))
         .with("duration_ms", duration_ms)
         .with("advice", (severity > Severity::Info).then_some(advice))
+}
+
+/// Describes one of the `phases` of a failover, which has ended `ms` after its beginning.
+pub(crate) fn phase_text(failover: &Failover, phase: &str, ms: u64) -> String {
+    let name = match phase {
+        "detected" if failover.planned => "PBX stopped",
+        "vip" => "VIP",
+        "units" => "PBX healthy",
+        "first_write" => "first write",
+        other => other,
+    };
+    format!("{name} {}", words::seconds(ms))
 }

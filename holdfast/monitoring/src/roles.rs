@@ -14,7 +14,7 @@ use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::{self, View};
 use holdfast_replicator::raft::released::{DRAINED, FAILBACK, PLANNED};
 use holdfast_system::clock::{boottime_ms, unix_ms};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use holdfast_config::Config;
 
@@ -54,10 +54,6 @@ struct State {
 }
 
 impl Roles {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Returns true if this node is active and its lease is valid. It takes no lock, so a caller of low priority cannot
     /// delay the consensus thread.
     pub(crate) fn is_active(&self) -> bool {
@@ -65,13 +61,13 @@ impl Roles {
     }
 
     pub(crate) fn own_handover(&self) -> Option<Handover> {
-        self.state().own_handover
+        self.state.lock().own_handover
     }
 
     /// Records a peer's handover, unless it or one of a later term is known. `peer_now_ms` is the peer's clock when it
     /// answered. Only the handover's age is taken from that clock, so clock skew does not matter.
     pub(crate) fn record_peer_handover(&self, handover: Handover, peer_now_ms: u64, now_ms: u64) {
-        let known = &mut self.state().peer_handover;
+        let known = &mut self.state.lock().peer_handover;
         if known.is_none_or(|(known, _)| known != handover && known.term <= handover.term) {
             let age_ms = peer_now_ms.saturating_sub(handover.began_ms);
             *known = Some((handover, now_ms.saturating_sub(age_ms)));
@@ -81,7 +77,7 @@ impl Roles {
     /// Returns a copy of `moments` with the former active node filled in. The beginning of a switchover is moved back
     /// to when that node began to stop its PBX.
     pub(crate) fn complete(&self, moments: &view::Failover) -> view::Failover {
-        let state = self.state();
+        let state = self.state.lock();
         let mut moments = moments.clone();
         let former = state.leaders.range(..moments.election_term()).next_back();
         moments.from = moments.from.or(former.map(|(_, leader)| *leader));
@@ -100,25 +96,25 @@ impl Roles {
 
     /// Records the term whose active node a drill has isolated, or `None` if there is no such drill.
     pub fn hear_drill(&self, term: Option<u64>) {
-        self.state().drill_term = term;
+        self.state.lock().drill_term = term;
     }
 
     /// Records that a procedure, such as `migrate`, kept the PBX down when this daemon started. The first election
     /// after the start is attributed to its `command`.
     pub fn hear_procedure(&self, command: String) {
-        self.state().procedure = Some((command, None));
+        self.state.lock().procedure = Some((command, None));
     }
 
     /// Returns the command of the procedure to which this failover is attributed, if any.
     fn procedure_of(&self, moments: &view::Failover) -> Option<String> {
-        let (command, term) = self.state().procedure.clone()?;
+        let (command, term) = self.state.lock().procedure.clone()?;
         term.is_none_or(|term| term == moments.election_term())
             .then_some(command)
     }
 
     /// Returns true if the former active node was isolated by a drill and did not hand over.
     fn is_drill(&self, moments: &view::Failover) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let former = state.leaders.range(..moments.election_term()).next_back();
         moments.given_away.is_none() && former.is_some_and(|(term, _)| Some(*term) == state.drill_term)
     }
@@ -175,14 +171,14 @@ impl Roles {
 
     /// Records the number of calls that the active node has just reported.
     pub fn hear_calls(&self, count: u64) {
-        self.state().calls = Some((count, boottime_ms()));
+        self.state.lock().calls = Some((count, boottime_ms()));
     }
 
     /// Returns the number of calls that were in progress when this failover began.
     pub(crate) fn calls_before(&self, moments: &view::Failover) -> Option<u64> {
         // A failback waits for the last call to end, so a count that was received earlier is out of date.
         let is_failback = moments.given_away.as_deref() == Some(FAILBACK);
-        let (count, heard_ms) = self.state().calls.filter(|_| !is_failback)?;
+        let (count, heard_ms) = self.state.lock().calls.filter(|_| !is_failback)?;
         (moments.began_ms.saturating_sub(CALLS_VALID_MS)..=moments.lease_ms)
             .contains(&heard_ms)
             .then_some(count)
@@ -191,7 +187,7 @@ impl Roles {
     /// Returns the time that it returned before if `began_unix_ms` is within `JITTER_MS` of it. A failover therefore
     /// has the same wall time in every answer.
     pub(crate) fn stable_begin_unix_ms(&self, began_unix_ms: u64) -> u64 {
-        let known = &mut self.state().began_unix_ms;
+        let known = &mut self.state.lock().began_unix_ms;
         if known.abs_diff(began_unix_ms) > JITTER_MS {
             *known = began_unix_ms;
         }
@@ -203,7 +199,7 @@ impl Roles {
         let is_active = matches!(view.role, Role::Active { .. });
         let until_ms = if is_active { view.lease_until_ms } else { 0 };
         self.active_until_ms.store(until_ms, Ordering::Relaxed);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(leader) = view.leader {
             state.leaders.insert(view.term, leader);
             if let Some((_, term)) = &mut state.procedure {
@@ -229,7 +225,7 @@ mod tests {
     #[test]
     fn only_the_switchover_that_a_handover_led_to_begins_with_it() {
         let roles = Roles::default();
-        roles.state().leaders.extend([(3, 2), (4, 1), (5, 3)]);
+        roles.state.lock().leaders.extend([(3, 2), (4, 1), (5, 3)]);
         let handover = Handover {
             term: 4,
             began_ms: 900_000,

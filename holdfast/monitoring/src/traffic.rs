@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use holdfast_fuse_mount::traffic::{self, BOUNDS_US};
 use holdfast_proto::events::Traffic;
 use holdfast_system::clock::boottime_ms;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::Serialize;
 
 const STEP_MS: u64 = 2000;
@@ -49,24 +49,20 @@ struct State {
 }
 
 impl History {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
-    }
-
     /// Stores a node's latest counters. The first ones from a node also become its baseline.
     pub(super) fn update(&self, node: &str, latest: Traffic) {
-        let nodes = &mut self.state().nodes;
+        let nodes = &mut self.0.lock().nodes;
         let before = nodes.remove(node).map_or_else(|| latest.clone(), |(before, _)| before);
         nodes.insert(node.to_owned(), (before, latest));
     }
 
     /// Adds a point if one is due.
     pub(super) fn advance(&self, own_name: &str, now_ms: u64, unix_ms: u64) {
-        if now_ms < self.state().next_ms {
+        if now_ms < self.0.lock().next_ms {
             return;
         }
         self.update(own_name, own());
-        let state = &mut *self.state();
+        let state = &mut *self.0.lock();
         state.next_ms = now_ms + STEP_MS;
         state.points.push_back(point(state.nodes.values(), unix_ms));
         if state.points.len() > POINTS_MAX {
@@ -78,7 +74,7 @@ impl History {
     }
 
     pub(crate) fn points(&self) -> Vec<Point> {
-        self.state().points.iter().cloned().collect()
+        self.0.lock().points.iter().cloned().collect()
     }
 }
 

@@ -46,7 +46,7 @@ pub(crate) async fn run(monitor: &Monitor, target: Target) {
         let now_ms = boottime_ms();
         let snapshot = monitor.snapshot();
         let status = snapshot.as_ref().map(|snapshot| &snapshot.status);
-        let is_able = |name: &str| match monitor.peer_subscriptions().get(name) {
+        let is_able = |name: &str| match monitor.peer_subscriptions.lock().get(name) {
             Some(subscriptions) => subscriptions.iter().any(|one| one.target == target.name()),
             None => is_set,
         };

@@ -80,6 +80,7 @@ async fn record(State(monitor): State<Arc<Monitor>>, request: Request, next: Nex
         },
         monitor,
         text: format!("holdfast {}", escape::printable(&described.command)),
+        has_outcome: AtomicBool::new(false),
     });
     let mut pending = Pending {
         command: Arc::clone(&command),
@@ -87,10 +88,7 @@ async fn record(State(monitor): State<Arc<Monitor>>, request: Request, next: Nex
         began_unix_ms,
         error: described.error.map(|error| escape::printable(&error)),
     };
-    let outcome = Outcome(Arc::new(OutcomeState {
-        command,
-        is_reported: AtomicBool::new(false),
-    }));
+    let outcome = Outcome(command);
     request.extensions_mut().insert(outcome.clone());
     let response = next.run(request).await;
     pending.error = failure(response.headers()).or(pending.error.take());
@@ -118,6 +116,8 @@ struct Command {
     /// The procedure of which the command is a step.
     procedure: Option<String>,
     text: String,
+    /// True once `Outcome::report` has been called.
+    has_outcome: AtomicBool,
 }
 
 impl Command {
@@ -166,18 +166,13 @@ impl Drop for Pending {
 /// Records how a command with a stream of answers has ended. The service finds it among the extensions of each request
 /// that is recorded.
 #[derive(Clone)]
-pub struct Outcome(Arc<OutcomeState>);
-
-struct OutcomeState {
-    command: Arc<Command>,
-    is_reported: AtomicBool,
-}
+pub struct Outcome(Arc<Command>);
 
 impl Outcome {
     /// Records the result or the error, even if the caller has disconnected. Only the first report counts.
     pub fn report(&self, outcome: Result<&str, &str>) {
-        let OutcomeState { command, is_reported } = &*self.0;
-        if is_reported.swap(true, Ordering::Relaxed) {
+        let command = &self.0;
+        if command.has_outcome.swap(true, Ordering::Relaxed) {
             return;
         }
         let (Ok(text) | Err(text)) = outcome;

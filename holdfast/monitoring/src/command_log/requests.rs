@@ -17,7 +17,7 @@ use holdfast_proto::setup::{BackupSettings, DismissRequest, MigrateRequest, Rest
 use holdfast_proto::snapshot::{CreateRequest, DeleteRequest, RecordRequest, record_request::Fact};
 use holdfast_proto::software::AcceptRequest;
 use holdfast_system::escape;
-use prost::Message as _;
+use prost::Message;
 
 /// An event names this many paths, and counts the others.
 const PATHS_SHOWN: usize = 8;
@@ -53,13 +53,11 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
     use Effect::{Command, CommandOfAnyNode, Internal, ReadOnly};
     Some(match path.strip_prefix("/holdfast.")? {
         "configure.Coordinator/Apply" => Command(|bytes| {
-            let request = ApplyRequest::decode(bytes)
-                .ok()
-                .filter(|request| !request.dry_run && !request.of_procedure)?;
+            let request = decode_if::<ApplyRequest>(bytes, |request| !request.dry_run && !request.of_procedure)?;
             command(format!("config apply{}", flag(request.force, "force")))
         }),
         "control.Control/Check" => Command(|bytes| {
-            CheckRequest::decode(bytes).ok().filter(|request| request.repair)?;
+            decode_if::<CheckRequest>(bytes, |request| request.repair)?;
             command("check --repair")
         }),
         "control.Control/Scrub" => Command(|_| command("scrub")),
@@ -69,11 +67,8 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             command(format!("switchover{option}{to}{}", flag(force, "force")))
         }),
         "control.Operator/Give" => Command(|bytes| {
-            command(order(
-                &OrderRequest::decode(bytes)
-                    .ok()
-                    .filter(|request| !request.of_procedure)?,
-            ))
+            let request = decode_if::<OrderRequest>(bytes, |request| !request.of_procedure)?;
+            command(order(&request))
         }),
         "control.WaitingOrders/Announce" => {
             Command(|bytes| command(format!("{} --when-idle", WaitingOrder::decode(bytes).ok()?.command)))
@@ -81,7 +76,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
         "control.Places/Change" => Command(|bytes| command(node_change(&ChangeRequest::decode(bytes).ok()?)?)),
         "events.Alerts/Test" => Command(|_| command("alerts test")),
         "failover.Drill/Run" => Command(|bytes| {
-            DrillRequest::decode(bytes).ok().filter(|request| !request.dry_run)?;
+            decode_if::<DrillRequest>(bytes, |request| !request.dry_run)?;
             command("drill")
         }),
         "local_files.LocalFiles/Dismiss" => CommandOfAnyNode(|_| command("pbx local")),
@@ -91,7 +86,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             command(format!("recordings reindex{}", flag(is_new, "new-archive")))
         }),
         "recordings.Recordings/Repair" => Command(|bytes| {
-            let request = RepairRequest::decode(bytes).ok().filter(|request| !request.dry_run)?;
+            let request = decode_if::<RepairRequest>(bytes, |request| !request.dry_run)?;
             command(format!(
                 "recordings repair{}{}",
                 flag(request.undo, "undo"),
@@ -99,9 +94,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             ))
         }),
         "recordings.Recordings/Restored" => Command(|bytes| {
-            let request = FetchRequest::decode(bytes)
-                .ok()
-                .filter(|request| !request.path.is_empty())?;
+            let request = decode_if::<FetchRequest>(bytes, |request| !request.path.is_empty())?;
             let restored = [vec![request.path], request.further_paths].concat();
             command(format!("recordings restore{}", paths(&restored)))
         }),
@@ -119,35 +112,27 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             command("recordings retention")
         }),
         "recordings.Retention/TakeOver" => CommandOfAnyNode(|bytes| {
-            TakeOverRequest::decode(bytes).ok().filter(|request| !request.dry_run)?;
+            decode_if::<TakeOverRequest>(bytes, |request| !request.dry_run)?;
             command("recordings take-over")
         }),
         "setup.Machine/SetUpBackups" => CommandOfAnyNode(|bytes| {
-            BackupSettings::decode(bytes)
-                .ok()
-                .filter(|settings| settings.stage() == Stage::Install)?;
+            decode_if::<BackupSettings>(bytes, |settings| settings.stage() == Stage::Install)?;
             command("backup setup")
         }),
         "recovery.Founding/Confirm" => Command(|bytes| {
-            ConfirmRequest::decode(bytes).ok().filter(|request| !request.dry_run)?;
+            decode_if::<ConfirmRequest>(bytes, |request| !request.dry_run)?;
             command("recover --empty")
         }),
         "setup.Host/Migrate" => CommandOfAnyNode(|bytes| {
-            MigrateRequest::decode(bytes)
-                .ok()
-                .filter(|request| !request.check_only)?;
+            decode_if::<MigrateRequest>(bytes, |request| !request.check_only)?;
             command("migrate")
         }),
         "setup.Machine/Dismiss" => CommandOfAnyNode(|bytes| {
-            DismissRequest::decode(bytes)
-                .ok()
-                .filter(|request| !request.check_only)?;
+            decode_if::<DismissRequest>(bytes, |request| !request.check_only)?;
             command("leave")
         }),
         "setup.Machine/Equip" => CommandOfAnyNode(|bytes| {
-            let request = MigrateRequest::decode(bytes)
-                .ok()
-                .filter(|request| !request.check_only)?;
+            let request = decode_if::<MigrateRequest>(bytes, |request| !request.check_only)?;
             command(if request.only_update_profile {
                 "config update"
             } else {
@@ -155,7 +140,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             })
         }),
         "setup.Host/Restart" => CommandOfAnyNode(|bytes| {
-            RestartRequest::decode(bytes).ok().filter(|request| !request.in_place)?;
+            decode_if::<RestartRequest>(bytes, |request| !request.in_place)?;
             command("cluster restart")
         }),
         "software.Software/Accept" => Command(|bytes| {
@@ -167,9 +152,8 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
         "snapshot.Snapshots/Create" => Command(|bytes| {
             // The snapshots of scheduled jobs are not recorded, because they would push all other events out of the
             // history.
-            let request = CreateRequest::decode(bytes)
-                .ok()
-                .filter(|request| !request.once_per_cluster || request.even_if_done)?;
+            let request =
+                decode_if::<CreateRequest>(bytes, |request| !request.once_per_cluster || request.even_if_done)?;
             command(match (request.temporary, request.name.as_str()) {
                 (true, "") => "snapshot run".into(),
                 (true, name) => format!("snapshot run --name {name}"),
@@ -177,7 +161,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             })
         }),
         "snapshot.Snapshots/Delete" => Command(|bytes| {
-            let request = DeleteRequest::decode(bytes).ok().filter(|request| request.id == 0)?;
+            let request = decode_if::<DeleteRequest>(bytes, |request| request.id == 0)?;
             command(format!("snapshot delete {}", request.name))
         }),
 
@@ -233,6 +217,11 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
     })
 }
 
+/// Decodes a request, and returns it only if it `is_recorded`.
+fn decode_if<T: Message + Default>(bytes: &[u8], is_recorded: fn(&T) -> bool) -> Option<T> {
+    T::decode(bytes).ok().filter(is_recorded)
+}
+
 fn command(command: impl Into<String>) -> Option<Described> {
     let command = command.into();
     Some(Described {
@@ -257,7 +246,7 @@ fn paths(paths: &[impl AsRef<[u8]>]) -> String {
 }
 
 fn purge(bytes: &[u8]) -> Option<Described> {
-    let request = PurgeRequest::decode(bytes).ok().filter(|request| !request.dry_run)?;
+    let request = decode_if::<PurgeRequest>(bytes, |request| !request.dry_run)?;
     let options = [
         request.id.map(|id| format!(" --id {id}")).unwrap_or_default(),
         flag(request.all, "all"),

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::events::{Event, file, kind, time};
-use crate::history::Feed;
+use crate::history::{self, Feed};
 use clap::Args;
 use holdfast_cluster::client::Daemon;
 use holdfast_cluster::error::{Error, Result};
@@ -54,11 +54,7 @@ impl Events {
                 return self.follow(daemon?, &socket).await;
             }
             let mut events = match daemon {
-                Ok(daemon) => {
-                    let mut feed = Feed::default();
-                    feed.read(&daemon, Duration::ZERO).await?;
-                    feed.take(Duration::ZERO)
-                }
+                Ok(daemon) => history::read_all(&daemon).await?,
                 Err(error) => self.stored(&socket, error)?,
             };
             events.retain(|event| self.is_wanted(event));

@@ -1,9 +1,7 @@
 //! `holdfast why`: explains where the PBX runs, would run, or was moved.
 
-use std::time::Duration;
-
 use crate::events::{Event, time};
-use crate::history::Feed;
+use crate::history;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args;
 use holdfast_cluster::client::Daemon;
@@ -45,11 +43,7 @@ impl Why {
         let socket = self.target.resolve()?;
         let (event, mut explanation) = match &self.event {
             Some(id) => {
-                let events = block_on(async {
-                    let mut feed = Feed::default();
-                    feed.read(&Daemon::connect(socket).await?, Duration::ZERO).await?;
-                    Ok(feed.take(Duration::ZERO))
-                })?;
+                let events = block_on(async { history::read_all(&Daemon::connect(socket).await?).await })?;
                 let event = find(events, id)?;
                 let explanation = event.details.get("placement").and_then(Explanation::of_event);
                 (

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use holdfast_proto::events::{Cursor, Record};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::event::ORDER_KEY;
@@ -83,10 +83,6 @@ impl Journal {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Returns a channel whose value is the sequence number of the last change.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
@@ -94,7 +90,7 @@ impl Journal {
 
     /// Runs `change` under the lock, and wakes the readers if it has advanced the sequence number.
     fn change(&self, change: impl FnOnce(&mut State)) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         change(&mut state);
         let sequence = state.sequence;
         self.changes
@@ -146,7 +142,7 @@ impl Journal {
             process: self.process,
             sequence,
         };
-        let state = self.state();
+        let state = self.state.lock();
         let mut found = Vec::new();
         let mut bytes = 0;
         for (at, entry) in state.entries.range(sequence.saturating_add(1)..) {
@@ -161,7 +157,7 @@ impl Journal {
 
     /// Returns the matching entries, oldest first.
     pub(crate) fn select(&self, is_wanted: impl Fn(&Entry) -> bool) -> Vec<Arc<Entry>> {
-        let state = self.state();
+        let state = self.state.lock();
         let wanted = state.entries.values().filter(|entry| is_wanted(entry));
         let mut found: Vec<_> = wanted.cloned().collect();
         drop(state);
@@ -179,7 +175,7 @@ impl Journal {
     /// For example, the latest event has the time 1000, and this node's clock shows 900. A new event with the time 900
     /// gets the offset 101, and so the key 1001.
     pub(crate) fn order(&self, event: &mut Event, now_unix_ms: u64) {
-        let state = self.state();
+        let state = self.state.lock();
         let latest = state.entries.values().max_by_key(|entry| entry.order_ms);
         let order_ms = match state.get(&event.id) {
             // This is a revision. It needs a key only if the known event does not sort by its own time.
@@ -206,7 +202,7 @@ impl Journal {
 
     /// Returns the number of entries and the time of the oldest.
     pub(crate) fn extent(&self) -> (usize, Option<u64>) {
-        let state = self.state();
+        let state = self.state.lock();
         let oldest = state.entries.values().map(|entry| entry.unix_ms).min();
         (state.entries.len(), oldest)
     }
@@ -272,13 +268,19 @@ pub(crate) mod tests {
     use crate::events::Draft;
     use holdfast_health::catalog::Severity;
 
+    pub(crate) fn record_of(event: &Event) -> Record {
+        Record {
+            event: serde_json::to_string(event).unwrap(),
+            ..Record::default()
+        }
+    }
+
     pub(crate) fn record(id: &str, unix_ms: u64, message: &str) -> Record {
         let mut draft = Draft::new(kind::COMMAND, Severity::Info, message.to_owned());
         id.clone_into(&mut draft.id);
         Record {
-            event: serde_json::to_string(&Event::new(draft, "pbx", "n1", unix_ms)).unwrap(),
             pending: vec!["command".into(), "webhook".into()],
-            ..Record::default()
+            ..record_of(&Event::new(draft, "pbx", "n1", unix_ms))
         }
     }
 
@@ -349,10 +351,7 @@ pub(crate) mod tests {
             let draft = Draft::new(kind::PAUSE, Severity::Info, String::new());
             let mut event = Event::new(draft, "pbx", "n1", now_ms);
             journal.order(&mut event, now_ms);
-            Record {
-                event: serde_json::to_string(&event).unwrap(),
-                ..Record::default()
-            }
+            record_of(&event)
         };
         // Two nodes record the events of a pair without knowing of each other's.
         for batch in [

@@ -201,10 +201,9 @@ fn cleared(observation: &Observation<'_>, raised: &[&Event]) -> Draft {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_proto::events::Record;
-
     use super::*;
     use crate::events::journal::Journal;
+    use crate::events::journal::tests::record_of;
 
     fn problem(severity: Severity) -> Problem {
         Problem::new(Kind::DiskFull, "the disk of n3 is full")
@@ -235,10 +234,7 @@ mod tests {
             tracker.observe(&observation);
             for draft in tracker.reconcile(&observation, &journal.open_problems()) {
                 kinds.push(draft.kind);
-                let record = Record {
-                    event: serde_json::to_string(&Event::new(draft, "pbx", "n1", now_ms)).unwrap(),
-                    ..Record::default()
-                };
+                let record = record_of(&Event::new(draft, "pbx", "n1", now_ms));
                 journal.merge(vec![record], now_ms);
             }
         }
@@ -314,19 +310,8 @@ mod tests {
             assert_eq!(journal.open_problems().last().unwrap().severity, expected);
         }
         let (mut tracker, journal) = (Tracker::default(), Journal::new());
-        let restart = Event::new(
-            Draft::new(kind::UNIT_RESTARTED, Severity::Warning, String::new()),
-            "pbx",
-            "n1",
-            0,
-        );
-        journal.merge(
-            vec![Record {
-                event: serde_json::to_string(&restart).unwrap(),
-                ..Record::default()
-            }],
-            0,
-        );
+        let restart = Draft::new(kind::UNIT_RESTARTED, Severity::Warning, String::new());
+        journal.merge(vec![record_of(&Event::new(restart, "pbx", "n1", 0))], 0);
         run(&mut tracker, &journal, 20, &starting, &[]);
         assert_eq!(journal.open_problems().last().unwrap().severity, Severity::Critical);
     }

@@ -54,6 +54,15 @@ impl Page {
         self.text += &format!("{style}{indent}{text}{style:#}\n");
     }
 
+    /// Adds a paragraph with a title and indented lines, unless there are no lines.
+    pub(super) fn section(&mut self, title: &str, lines: &[String]) {
+        if !lines.is_empty() {
+            self.gap();
+            self.styled("", title, Style::new().bold());
+        }
+        lines.iter().for_each(|line| self.line("  ", line));
+    }
+
     pub(super) fn height(&self) -> usize {
         self.text.lines().count()
     }

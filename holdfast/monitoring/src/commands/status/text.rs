@@ -13,6 +13,7 @@ use holdfast_system::clock::Clock;
 
 use super::page::{Page, WIDTH};
 use super::table;
+use crate::role_events::phase_text;
 
 /// The path at which the package installs the manual's list of problems.
 const PROBLEMS_PAGE: &str = "/usr/share/holdfast/docs/problems.md";
@@ -139,17 +140,12 @@ fn overview(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     };
     let separator = if status.why.is_empty() { "" } else { ": " };
     page.line("", &format!("{active}{separator}{}", status.why));
-    let vip = match (status.vip.as_str(), cluster.vip_holders().as_slice()) {
-        ("", _) => "no VIP is configured".to_owned(),
-        (vip, []) => format!("VIP {vip} is on no reachable node"),
-        (vip, holders) => format!("VIP {vip} on {}", words::list(holders)),
-    };
-    page.line("", &vip);
+    match status.vip.as_str() {
+        "" => page.line("", "no VIP is configured"),
+        vip => page.line("", &whereabouts(vip, &cluster.vip_holders())),
+    }
     for vip in &status.additional_vips {
-        match cluster.holders_of(vip).as_slice() {
-            [] => page.line("", &format!("VIP {vip} is on no reachable node")),
-            holders => page.line("", &format!("VIP {vip} on {}", words::list(holders))),
-        }
+        page.line("", &whereabouts(vip, &cluster.holders_of(vip)));
     }
     if !status.vip.is_empty() && cluster.active().is_some() {
         match cluster.why_vip_wait() {
@@ -162,6 +158,13 @@ fn overview(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
                 &format!("VIP fencing: a failover waits for the VIP to expire, because {why}"),
             ),
         }
+    }
+}
+
+fn whereabouts(vip: &str, holders: &[&str]) -> String {
+    match holders {
+        [] => format!("VIP {vip} is on no reachable node"),
+        _ => format!("VIP {vip} on {}", words::list(holders)),
     }
 }
 
@@ -242,10 +245,7 @@ fn last_failover(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
         .filter_map(|(phase, ms)| Some((ms?, phase)))
         .collect();
     passed.sort_by_key(|(ms, _)| *ms);
-    let describe = |(ms, phase)| match phase {
-        "detected" if failover.planned => format!("PBX stopped {}", words::seconds(ms)),
-        _ => format!("{} {}", phase_for_people(phase), words::seconds(ms)),
-    };
+    let describe = |(ms, phase)| phase_text(failover, phase, ms);
     let passed = passed.into_iter().map(describe).collect::<Vec<_>>().join(", ");
     page.gap();
     page.line("", &title);
@@ -257,15 +257,6 @@ fn last_failover(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
             &passed
         },
     );
-}
-
-fn phase_for_people(phase: &str) -> &str {
-    match phase {
-        "vip" => "VIP",
-        "units" => "PBX healthy",
-        "first_write" => "first write",
-        other => other,
-    }
 }
 
 fn recordings(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
@@ -308,25 +299,13 @@ fn recordings(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
         let bytes = words::bytes(recordings.kept_bytes);
         lines.push(format!("{} ({bytes})", words::count(versions, "kept version")));
     }
-    if !lines.is_empty() {
-        page.gap();
-        page.styled("", "Recordings", BOLD);
-    }
-    lines.iter().for_each(|line| page.line("  ", line));
+    page.section("Recordings", &lines);
 }
 
 fn scrubs(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     let answering = cluster.nodes.iter().filter(|node| node.reachable);
-    let scrubs: Vec<_> = answering
-        .filter_map(|node| Some((node.name, node.status.scrub.as_ref()?)))
-        .collect();
-    if !scrubs.is_empty() {
-        page.gap();
-        page.styled("", "Last scrub", BOLD);
-    }
-    for (node, progress) in scrubs {
-        page.line("  ", &format!("{node}: {}", scrub(progress, clock)));
-    }
+    let line = |node: &Node<'_>| Some(format!("{}: {}", node.name, scrub(node.status.scrub.as_ref()?, clock)));
+    page.section("Last scrub", &Vec::from_iter(answering.filter_map(line)));
 }
 
 /// Shows how the nodes access their disks and which version they run, in one line for all nodes that agree.
@@ -384,11 +363,7 @@ fn snapshots(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
             }
         }
     }
-    if !lines.is_empty() {
-        page.gap();
-        page.styled("", "Snapshots", BOLD);
-    }
-    lines.iter().for_each(|line| page.line("  ", line));
+    page.section("Snapshots", &lines);
 }
 
 fn scrub_result(found: u64, repaired: u64, metadata_differ: bool, unverified: u64) -> String {
