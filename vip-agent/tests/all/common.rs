@@ -1,12 +1,11 @@
 //! A network namespace of the test's own, with an interface that has a static address and a default route.
 
-use std::future::Future;
 use std::net::IpAddr;
 use std::thread;
 use std::time::Duration;
 
+pub(crate) use holdfast_system::clock::boottime_ms as boot_ms;
 use parking_lot::RwLock;
-use rustix::time::{ClockId, clock_gettime};
 use tokio::process::Command;
 
 pub(crate) const STATIC: &str = "10.99.0.1";
@@ -18,30 +17,18 @@ pub(crate) const VIP_6: &str = "fd99::100";
 static NEIGHBOURS: RwLock<()> = RwLock::new(());
 
 /// Runs the test in a namespace that ends with it: nothing to clean up, whatever happens.
-pub(crate) fn in_namespace<F, T>(test: F)
-where
-    F: FnOnce() -> T + Send + 'static,
-    T: Future<Output = ()>,
-{
+pub(crate) fn in_namespace(test: impl AsyncFnOnce() + Send + 'static) {
     let _neighbour = NEIGHBOURS.read();
     run(test);
 }
 
 /// As [`in_namespace`], with no other test of this program running.
-pub(crate) fn in_namespace_alone<F, T>(test: F)
-where
-    F: FnOnce() -> T + Send + 'static,
-    T: Future<Output = ()>,
-{
+pub(crate) fn in_namespace_alone(test: impl AsyncFnOnce() + Send + 'static) {
     let _alone = NEIGHBOURS.write();
     run(test);
 }
 
-fn run<F, T>(test: F)
-where
-    F: FnOnce() -> T + Send + 'static,
-    T: Future<Output = ()>,
-{
+fn run(test: impl AsyncFnOnce() + Send + 'static) {
     assert!(
         rustix::process::geteuid().is_root(),
         "this test makes a network namespace and needs root; run it as root"
@@ -120,11 +107,6 @@ pub(crate) async fn source_towards(destination: &str) -> IpAddr {
     let to: IpAddr = destination.parse().expect("an address");
     socket.connect((to, 9)).await.expect("a route");
     socket.local_addr().expect("bound by now").ip()
-}
-
-pub(crate) fn boot_ms() -> u64 {
-    let time = clock_gettime(ClockId::Boottime);
-    time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
 }
 
 pub(crate) async fn sleep(millis: u64) {

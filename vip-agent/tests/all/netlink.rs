@@ -8,6 +8,23 @@ fn open(address: &str, prefix: u8) -> Netlink {
     Netlink::open(&Vip::new(address.parse().expect("an address"), prefix)).expect("a netlink socket")
 }
 
+fn open_on(interface: &str, address: &str, prefix: u8) -> Netlink {
+    let mut vip = Vip::new(address.parse().expect("an address"), prefix);
+    vip.interface = Some(interface.to_owned());
+    Netlink::open(&vip).expect("a netlink socket")
+}
+
+/// Adds or renews the VIP, and makes it the source of the routes.
+async fn hold(netlink: &mut Netlink) {
+    netlink.put_address().await.expect("added");
+    netlink.set_source().await.expect("source set");
+}
+
+async fn release(netlink: &mut Netlink) {
+    netlink.clear_source().await.expect("source cleared");
+    netlink.drop_address().await.expect("dropped");
+}
+
 /// One renewal, and the address stays for at least 0.9 s and goes by itself. When exactly it goes is the kernel's affair: it
 /// looks once a second at most, and has to wait for its locks, so a new owner asks the network as well.
 async fn runs_out(address: &'static str, prefix: u8, beyond: &str) {
@@ -61,8 +78,7 @@ fn unbound_traffic_has_the_address_as_source_while_it_is_held() {
         let before = own_routes().await;
         let mut netlink = open(VIP, 24);
         assert_eq!(source_towards("192.0.2.1").await.to_string(), STATIC);
-        netlink.put_address().await.expect("added");
-        netlink.set_source().await.expect("source set");
+        hold(&mut netlink).await;
         assert_eq!(source_towards("192.0.2.1").await.to_string(), VIP);
         assert_eq!(source_towards("10.99.0.7").await.to_string(), VIP);
         // Another interface's network isn't drawn to ours, and the machine itself is spoken to as ever.
@@ -91,8 +107,7 @@ fn unbound_ipv6_traffic_has_the_address_as_source_while_it_is_held() {
         assert_eq!(source_towards("fd99::7").await.to_string(), VIP_6);
         assert_eq!(source_towards("::1").await.to_string(), "::1");
         netlink.set_source().await.expect("set twice is the same");
-        netlink.clear_source().await.expect("source cleared");
-        netlink.drop_address().await.expect("dropped");
+        release(&mut netlink).await;
         assert_eq!(source_towards("2001:db8::1").await.to_string(), STATIC_6);
         assert_eq!(own_routes().await, before);
     });
@@ -103,23 +118,20 @@ fn our_copies_follow_the_nodes_routes_and_are_left_alone_when_they_are_right() {
     in_namespace(|| async {
         let ours = || ip(format!("route show proto {PROTOCOL}"));
         let mut netlink = open(VIP, 24);
-        netlink.put_address().await.expect("added");
-        netlink.set_source().await.expect("source set");
+        hold(&mut netlink).await;
         let first = ours().await;
         assert_eq!(
             first.lines().count(),
             5,
             "the halves of the default route and of the network's, and the link-local network: {first}"
         );
-        netlink.put_address().await.expect("renewed");
-        netlink.set_source().await.expect("set twice is the same");
+        hold(&mut netlink).await;
         assert_eq!(ours().await, first);
         ip("route del default").await;
         ip("route add default via 10.99.0.253").await;
         ip("route add 192.0.2.0/24 via 10.99.0.9 metric 50").await;
         ip("route add 172.18.0.0/16 dev w0").await;
-        netlink.put_address().await.expect("renewed");
-        netlink.set_source().await.expect("source set");
+        hold(&mut netlink).await;
         let second = ours().await;
         assert!(second.contains("0.0.0.0/1 via 10.99.0.253"), "{second}");
         assert!(second.contains("192.0.2.128/25 via 10.99.0.9"), "{second}");
@@ -166,14 +178,12 @@ fn link_local_destinations_keep_the_nodes_own_source() {
         for (vip, prefix) in [(VIP, 24), ("10.77.0.1", 32)] {
             let mut netlink = open(vip, prefix);
             for _ in 0..2 {
-                netlink.put_address().await.expect("added");
-                netlink.set_source().await.expect("source set");
+                hold(&mut netlink).await;
             }
             for (to, source) in [("169.254.1.1", STATIC), ("169.254.7.7", STATIC), ("169.255.0.1", vip)] {
                 assert_eq!(source_towards(to).await.to_string(), source, "{to}");
             }
-            netlink.clear_source().await.expect("source cleared");
-            netlink.drop_address().await.expect("dropped");
+            release(&mut netlink).await;
             assert_eq!(ip(format!("route show proto {PROTOCOL}")).await, "");
         }
     });
@@ -183,15 +193,12 @@ fn link_local_destinations_keep_the_nodes_own_source() {
 fn a_route_replaced_by_hand_holds() {
     in_namespace(|| async {
         let mut netlink = open(VIP, 24);
-        netlink.put_address().await.expect("added");
-        netlink.set_source().await.expect("source set");
+        hold(&mut netlink).await;
         ip("route replace default via 10.99.0.253").await;
-        netlink.put_address().await.expect("renewed");
-        netlink.set_source().await.expect("source set");
+        hold(&mut netlink).await;
         assert!(ip("route get 203.0.113.1").await.contains("via 10.99.0.253"));
         assert_eq!(source_towards("203.0.113.1").await.to_string(), VIP);
-        netlink.clear_source().await.expect("source cleared");
-        netlink.drop_address().await.expect("dropped");
+        release(&mut netlink).await;
         assert!(ip("route get 203.0.113.1").await.contains("via 10.99.0.253"));
         assert_eq!(source_towards("203.0.113.1").await.to_string(), STATIC);
     });
@@ -209,8 +216,7 @@ fn a_table_behind_a_rule_has_the_vip_as_source_until_it_expires() {
             ip(format!("{family} rule add table main suppress_prefixlength 0")).await;
             let mut netlink = open(vip, if family == "-4" { 24 } else { 64 });
             for _ in 0..2 {
-                netlink.put_address().await.expect("added");
-                netlink.set_source().await.expect("source set");
+                hold(&mut netlink).await;
             }
             assert_eq!(source_towards(trunk).await.to_string(), vip);
             assert!(
@@ -248,8 +254,7 @@ fn what_a_crash_left_behind_is_cleared() {
     in_namespace(|| async {
         let before = own_routes().await;
         let mut crashed = open(VIP, 24);
-        crashed.put_address().await.expect("added");
-        crashed.set_source().await.expect("source set");
+        hold(&mut crashed).await;
         // Set by hand, for ever, on another interface and with another prefix: it goes as well.
         ip(&format!("addr add {VIP}/16 dev w0")).await;
         let mut next = open(VIP, 24);
@@ -276,23 +281,10 @@ fn the_interface_is_found_by_its_static_address_or_by_name() {
             error.to_string().contains("no interface has a static address"),
             "{error}"
         );
-        let mut vip = Vip::new(VIP.parse().expect("an address"), 24);
-        vip.interface = Some("w0".to_owned());
-        assert_eq!(
-            Netlink::open(&vip)
-                .expect("a socket")
-                .find_interface()
-                .await
-                .expect("found")
-                .name,
-            "w0"
-        );
-        vip.interface = Some("eth7".to_owned());
-        let error = Netlink::open(&vip)
-            .expect("a socket")
-            .find_interface()
-            .await
-            .expect_err("no such interface");
+        let named = open_on("w0", VIP, 24).find_interface().await;
+        assert_eq!(named.expect("found").name, "w0");
+        let absent = open_on("eth7", VIP, 24).find_interface().await;
+        let error = absent.expect_err("no such interface");
         assert!(error.to_string().contains("there is no interface eth7"), "{error}");
     });
 }
@@ -302,18 +294,14 @@ fn an_interface_without_an_address_gets_a_route_to_the_network_while_it_has_the_
     in_namespace(|| async {
         let before = own_routes().await;
         for (address, prefix, phone) in [("10.78.0.10", 24, "10.78.0.77"), ("fd78::10", 64, "fd78::77")] {
-            let mut vip = Vip::new(address.parse().expect("an address"), prefix);
-            vip.interface = Some("w1".to_owned());
-            let mut netlink = Netlink::open(&vip).expect("a socket");
+            let mut netlink = open_on("w1", address, prefix);
             for _ in 0..2 {
-                netlink.put_address().await.expect("added");
-                netlink.set_source().await.expect("source set");
+                hold(&mut netlink).await;
                 let route = ip(format!("route get {phone}")).await;
                 assert!(route.contains("dev w1") && !route.contains("via"), "{route}");
                 assert_eq!(source_towards(phone).await.to_string(), address);
             }
-            netlink.clear_source().await.expect("source cleared");
-            netlink.drop_address().await.expect("dropped");
+            release(&mut netlink).await;
         }
         assert_eq!(own_routes().await, before);
     });
@@ -323,11 +311,8 @@ fn an_interface_without_an_address_gets_a_route_to_the_network_while_it_has_the_
 #[test]
 fn a_network_that_another_interface_is_in_keeps_its_route() {
     in_namespace(|| async {
-        let mut vip = Vip::new(VIP.parse().expect("an address"), 24);
-        vip.interface = Some("w1".to_owned());
-        let mut netlink = Netlink::open(&vip).expect("a socket");
-        netlink.put_address().await.expect("added");
-        netlink.set_source().await.expect("source set");
+        let mut netlink = open_on("w1", VIP, 24);
+        hold(&mut netlink).await;
         assert!(ip("route get 10.99.0.2").await.contains("dev v0"));
     });
 }
@@ -362,8 +347,7 @@ fn a_large_table_does_not_displace_the_routes_of_the_main_one() {
         .unwrap();
         ip(format!("-batch {}", batch.path().display())).await;
         let mut netlink = open(VIP, 24);
-        netlink.put_address().await.expect("added");
-        netlink.set_source().await.expect("source set");
+        hold(&mut netlink).await;
         assert_eq!(source_towards("192.0.2.1").await.to_string(), VIP);
     });
 }
