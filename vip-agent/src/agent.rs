@@ -64,10 +64,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
         // Sending fails only if the caller of `run` has stopped waiting.
         let _ = done.send(run_thread(&config, shutdown, helpers));
     });
-    thread.map_err(|source| Error::Io {
-        doing: "starting the thread that renews the VIP".to_owned(),
-        source,
-    })?;
+    thread.map_err(Error::io("starting the thread that renews the VIP"))?;
     let is_finished = ended.await.unwrap_or_else(|_| {
         // The VIP expires, and what this process knew about the units is lost.
         error!("the thread that renews the VIP has panicked");
@@ -87,10 +84,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
 fn run_thread(config: &Config, shutdown: Shutdown, helpers: Helpers) -> Result<bool> {
     realtime::ask_for_priority();
     let runtime = Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|source| Error::Io {
-        doing: "starting a runtime".to_owned(),
-        source,
-    })?;
+    let runtime = runtime.map_err(Error::io("starting a runtime"))?;
     runtime.block_on(async { Agent::new(config, helpers).await?.run(shutdown).await })
 }
 
@@ -99,11 +93,13 @@ struct Helpers {
     runtime: Handle,
     policy: Policy,
     checker: Arc<Checker>,
+    /// The inputs for the core's reachability checks. They do not wake the loop, which reads them with its next event.
     reach_inputs: mpsc::UnboundedReceiver<Input>,
     exits: ExitReporter,
     units: Units,
     vip_commands: CommandRunner,
     served_vips: watch::Sender<Vec<IpAddr>>,
+    /// True once the VIPs have gone to another node. `connections` then destroys the sockets that still use them.
     is_succeeded: watch::Sender<bool>,
     pbx_is_up: watch::Sender<bool>,
     cluster: Arc<ClusterView>,
@@ -117,10 +113,7 @@ struct Helpers {
 impl Helpers {
     /// Starts the tasks on the current runtime, which must be the ordinary one.
     fn start(config: &Arc<Config>) -> Result<Self> {
-        let hangups = signal(SignalKind::hangup()).map_err(|source| Error::Io {
-            doing: "listening for SIGHUP".to_owned(),
-            source,
-        })?;
+        let hangups = signal(SignalKind::hangup()).map_err(Error::io("listening for SIGHUP"))?;
         let (event_sender, events) = mpsc::unbounded_channel();
         if config.vip.is_some() {
             let events = event_sender.clone();
@@ -201,25 +194,12 @@ struct Agent {
     /// `None` if no VIP is configured.
     vips: Option<Vips>,
     vip_addresses: Vec<IpAddr>,
-    checker: Arc<Checker>,
-    /// The inputs for the core's reachability checks. They do not wake the loop, which reads them with its next event.
-    reach_inputs: mpsc::UnboundedReceiver<Input>,
-    vip_commands: CommandRunner,
-    served_vips: watch::Sender<Vec<IpAddr>>,
-    /// True once the VIPs have gone to another node. `connections` then destroys the sockets that still use them.
-    is_succeeded: watch::Sender<bool>,
-    pbx_is_up: watch::Sender<bool>,
-    cluster: Arc<ClusterView>,
+    helpers: Helpers,
     check_gate_at: BootMs,
-    units: Units,
-    reporter: Reporter,
     reports: watch::Sender<AgentReport>,
-    events: mpsc::UnboundedReceiver<Event>,
-    reloads: mpsc::Receiver<Reload>,
     /// The revision and the units of a reload that waits for old units to stop.
     reloading: Option<(u64, UnitSet)>,
     notify: Notify,
-    exits: ExitReporter,
     watchdog: Option<Watchdog>,
     /// True while the agent withholds the watchdog's feed, so that the machine will be reset.
     is_reset_pending: bool,
@@ -239,7 +219,7 @@ impl Agent {
             None => None,
         };
         let now = clock::now();
-        let mut core = Core::new(helpers.policy, now);
+        let mut core = Core::new(helpers.policy.clone(), now);
         let may_wait = config
             .vip
             .as_ref()
@@ -252,30 +232,19 @@ impl Agent {
         let follower = Follower {
             socket: config.socket.clone(),
             reports: report_receiver,
-            events: helpers.event_sender,
+            events: helpers.event_sender.clone(),
             reach: helpers.checker.inputs.clone(),
-            reload_requests: helpers.reload_requests,
+            reload_requests: helpers.reload_requests.clone(),
         };
         let mut agent = Self {
             core,
             vips,
             vip_addresses: vip_addresses(config),
-            checker: helpers.checker,
-            reach_inputs: helpers.reach_inputs,
-            vip_commands: helpers.vip_commands,
-            is_succeeded: helpers.is_succeeded,
-            served_vips: helpers.served_vips,
-            pbx_is_up: helpers.pbx_is_up,
-            cluster: helpers.cluster,
+            helpers,
             check_gate_at: BootMs(0),
-            units: helpers.units,
-            reporter: helpers.reporter,
             reports,
-            events: helpers.events,
-            reloads: helpers.reloads,
             reloading: None,
             notify: Notify::start(&config.timers)?,
-            exits: helpers.exits,
             watchdog: config
                 .watchdog
                 .as_ref()
@@ -305,24 +274,24 @@ impl Agent {
                 _ = &mut shutdown, if !self.core.shutting_down() => Event::Shutdown,
                 // Queued events come before the tick, so that the core has the daemon's latest facts when it checks its
                 // deadlines.
-                Some(event) = self.events.recv() => event,
+                Some(event) = self.helpers.events.recv() => event,
                 () = &mut tick => Event::Tick,
             };
             if let Event::Facts(facts) = &event {
-                self.cluster.update_records(facts);
+                self.helpers.cluster.update_records(facts);
             }
             let is_tick = matches!(event, Event::Tick);
             // A change of the network may have affected the gate or the paths to the VIP, so both are checked again.
             if let (Event::Address(AddressEvent::Changed { .. }), Some(vips)) = (&event, &mut self.vips) {
                 vips.changed();
                 self.check_gate_at = BootMs(0);
-                self.checker.network_changed.notify_one();
+                self.helpers.checker.network_changed.notify_one();
             }
-            while let Ok(input) = self.reach_inputs.try_recv() {
+            while let Ok(input) = self.helpers.reach_inputs.try_recv() {
                 self.core.hear_reach(clock::now().boot, input);
             }
             self.handle(event).await;
-            self.checker.begin(self.core.take_reach_jobs());
+            self.helpers.checker.begin(self.core.take_reach_jobs());
             if is_tick {
                 for event in self.vips.as_mut().map(Vips::listen).unwrap_or_default() {
                     self.handle(event).await;
@@ -375,7 +344,7 @@ impl Agent {
     /// Steps the core and sets the gate. Each duty comes with the position of the VIP that it concerns, if any.
     fn decide(&mut self, event: Event) -> Vec<(usize, Duty)> {
         let first = self.core.step(clock::now(), event).into_iter().map(|duty| (0, duty));
-        self.cluster.set_mandate(self.core.mandate());
+        self.helpers.cluster.set_mandate(self.core.mandate());
         if let Some(vips) = &self.vips {
             if let Some(lease_end) = self.core.gate_closes_at() {
                 vips.close_gate_at(lease_end);
@@ -389,8 +358,8 @@ impl Agent {
     /// later.
     async fn perform(&mut self, position: usize, duty: Duty) -> Vec<Event> {
         match (duty, &mut self.vips) {
-            (Duty::Unit { unit, job, verb }, _) => self.units.begin(unit, job, verb),
-            (Duty::VipCommand { job, command }, _) => self.vip_commands.begin(job, command),
+            (Duty::Unit { unit, job, verb }, _) => self.helpers.units.begin(unit, job, verb),
+            (Duty::VipCommand { job, command }, _) => self.helpers.vip_commands.begin(job, command),
             (_, Some(vips)) => return vips.perform(position, duty).await,
             (_, None) => {}
         }
@@ -416,7 +385,8 @@ impl Agent {
     /// Tells `connections` which VIPs clients can reach here.
     fn share_served_vips(&self) {
         let is_succeeded = self.core.is_succeeded(clock::now().boot);
-        self.is_succeeded
+        self.helpers
+            .is_succeeded
             .send_if_modified(|last| std::mem::replace(last, is_succeeded) != is_succeeded);
         let is_serving = self.core.is_serving(clock::now().boot);
         let held = self.vip_addresses.iter().zip(self.core.vips_held());
@@ -424,7 +394,8 @@ impl Agent {
             .filter(|(_, is_held)| is_serving && *is_held)
             .map(|(vip, _)| *vip)
             .collect();
-        self.served_vips
+        self.helpers
+            .served_vips
             .send_if_modified(|last| std::mem::replace(last, served) != *last);
     }
 
@@ -434,17 +405,17 @@ impl Agent {
             return;
         }
         if let Some((revision, units)) = self.reloading.take() {
-            self.units.retain(&units);
-            self.reporter.reloaded(revision, Ok(&units));
+            self.helpers.units.retain(&units);
+            self.helpers.reporter.reloaded(revision, Ok(&units));
             info!("the units were reloaded; changes to other sections take effect when vip-agent is restarted");
         }
-        let Ok(Reload { revision, units }) = self.reloads.try_recv() else {
+        let Ok(Reload { revision, units }) = self.helpers.reloads.try_recv() else {
             return;
         };
         match units {
             Ok(units) => {
-                self.units.extend(&units);
-                self.checker.follow(&units.configs());
+                self.helpers.units.extend(&units);
+                self.helpers.checker.follow(&units.configs());
                 let reloaded = units.members.iter().map(|member| ReloadedUnit {
                     id: member.id,
                     policy: member.config.clone(),
@@ -455,7 +426,7 @@ impl Agent {
             }
             Err(why) => {
                 self.core.refuse_reload(clock::now(), &why);
-                self.reporter.reloaded(revision, Err(why));
+                self.helpers.reporter.reloaded(revision, Err(why));
             }
         }
     }
@@ -481,13 +452,14 @@ impl Agent {
     fn publish_report(&mut self) {
         let now = clock::now();
         if let Some(notice) = self.core.take_exit_notice(now.boot) {
-            self.exits.report(notice);
+            self.helpers.exits.report(notice);
         }
         let report = self
+            .helpers
             .reporter
             .report(&self.core, self.vips.as_ref().and_then(Vips::gate_problem), now);
         let is_running = self.core.is_serving(now.boot) && self.core.units_healthy_since().is_some();
-        let mut calls = self.units.count_calls(now.boot, is_running);
+        let mut calls = self.helpers.units.count_calls(now.boot, is_running);
         self.core.hear_calls(calls.as_ref().and_then(|calls| calls.count));
         if self.core.is_stopped_by_operator() {
             calls = calls.map(|_| Calls {
@@ -496,8 +468,8 @@ impl Agent {
             });
         }
         let mut report = AgentReport { calls, ..report };
-        report.records.extend(self.cluster.changed_records());
-        self.pbx_is_up.send_replace(is_running);
+        report.records.extend(self.helpers.cluster.changed_records());
+        self.helpers.pbx_is_up.send_replace(is_running);
         if report.phase != self.phase {
             info!("{}", report.phase);
             self.phase.clone_from(&report.phase);
@@ -531,7 +503,7 @@ impl Agent {
         let now = clock::now().boot;
         let deadline = *self.shutdown_deadline.get_or_insert_with(|| {
             let new_units = self.reloading.as_ref().map(|(_, units)| units.stop_timeout());
-            let within = self.reporter.stop_timeout() + new_units.unwrap_or_default() + SHUTDOWN_SLACK;
+            let within = self.helpers.reporter.stop_timeout() + new_units.unwrap_or_default() + SHUTDOWN_SLACK;
             self.notify.stopping(within + SHUTDOWN_SLACK);
             now.plus(within)
         });

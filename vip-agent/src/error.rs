@@ -1,5 +1,6 @@
 //! The crate's one error type; each variant names what was attempted.
 
+use std::fmt::Display;
 use std::io;
 use std::net::IpAddr;
 use std::process::ExitStatus;
@@ -104,6 +105,18 @@ pub(crate) fn program_of(words: &[String]) -> String {
 }
 
 impl Error {
+    /// Returns a function for `map_err`, which adds to an I/O error what the agent was `doing`.
+    pub(crate) fn io(doing: impl Display) -> impl Fn(io::Error) -> Self {
+        move |source| Self::Io {
+            doing: doing.to_string(),
+            source,
+        }
+    }
+
+    pub(crate) fn unhealthy(what: impl Display) -> Self {
+        Self::Unhealthy { what: what.to_string() }
+    }
+
     pub(crate) fn command_failed(command: String, status: ExitStatus, last_line: Option<String>) -> Self {
         Self::CommandFailed {
             command,

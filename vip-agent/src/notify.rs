@@ -35,10 +35,7 @@ impl Notify {
                 }
             }
         });
-        thread.map_err(|source| Error::Io {
-            doing: "starting the thread that notifies systemd".to_owned(),
-            source,
-        })?;
+        thread.map_err(Error::io("starting the thread that notifies systemd"))?;
         let watchdog_timeout = sd_notify::watchdog_enabled().map(|configured| timers.service_watchdog(configured));
         Ok(Self {
             queue,

@@ -14,10 +14,7 @@ const JOBS_QUEUED_WITHIN: Duration = Duration::from_millis(300);
 
 /// Sends the core `Event::Restart` or `Event::Shutdown` when the signal arrives. Must be called inside a runtime.
 pub(crate) fn listen(events: mpsc::UnboundedSender<Event>) -> Result<()> {
-    let mut restarts = signal(SignalKind::user_defined2()).map_err(|source| Error::Io {
-        doing: "listening for SIGUSR2".to_owned(),
-        source,
-    })?;
+    let mut restarts = signal(SignalKind::user_defined2()).map_err(Error::io("listening for SIGUSR2"))?;
     tokio::spawn(async move {
         restarts.recv().await;
         // The mount ends with the daemon, and no agent would be there to stop the PBX gracefully.

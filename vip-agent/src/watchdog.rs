@@ -48,12 +48,6 @@ struct Shared {
     problem: Mutex<Option<String>>,
 }
 
-impl Shared {
-    fn problem(&self) -> parking_lot::MutexGuard<'_, Option<String>> {
-        self.problem.lock()
-    }
-}
-
 impl Watchdog {
     pub(crate) fn new(settings: &Settings, timers: &Timers) -> Self {
         let shared = Arc::new(Shared::default());
@@ -73,7 +67,7 @@ impl Watchdog {
             .name("watchdog".to_owned())
             .spawn(|| feeder.run());
         if let Err(error) = &thread {
-            *shared.problem() = Some(format!("starting a thread failed: {error}"));
+            *shared.problem.lock() = Some(format!("starting a thread failed: {error}"));
         }
         Self {
             shared,
@@ -83,7 +77,7 @@ impl Watchdog {
     }
 
     pub(crate) fn problem(&self) -> Option<String> {
-        self.shared.problem().clone()
+        self.shared.problem.lock().clone()
     }
 
     /// Lets the thread feed the timer for the next `FEED_ALLOWED_FOR`.
@@ -117,7 +111,7 @@ impl Feeder {
             let may_feed = clock::now().boot.0 < self.shared.feed_until.load(Ordering::Relaxed);
             if may_feed {
                 let fed = self.feed();
-                *self.shared.problem() = fed.err();
+                *self.shared.problem.lock() = fed.err();
             }
             match self.stop_requests.recv_timeout(FEED_EVERY) {
                 Err(RecvTimeoutError::Timeout) => {}

@@ -131,10 +131,7 @@ impl Netlink {
         let is_foreign =
             header.prefix_len < host_prefix(self.vip) || header.flags.contains(AddressHeaderFlags::Permanent);
         if is_foreign && self.vip.is_ipv4() {
-            let promoted = promote_secondaries(header.index).map_err(|source| Error::Io {
-                doing: "setting promote_secondaries".to_owned(),
-                source,
-            });
+            let promoted = promote_secondaries(header.index).map_err(Error::io("setting promote_secondaries"));
             if let Err(error) = promoted.and(self.protect_routes(header.index).await.map(drop)) {
                 warn!(
                     "removing the VIP may remove this node's own address or routes: {}",

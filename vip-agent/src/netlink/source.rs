@@ -509,10 +509,7 @@ impl Netlink {
 /// Turns the kernel's refusal with this error number into a success.
 pub(super) fn ignore_errno(errno: i32, outcome: Result<()>) -> Result<()> {
     match outcome {
-        Err(Error::Netlink {
-            source: rtnetlink::Error::NetlinkError(refusal),
-            ..
-        }) if refusal.to_io().raw_os_error() == Some(errno) => Ok(()),
+        Err(error) if error.errno() == Some(errno) => Ok(()),
         outcome => outcome,
     }
 }

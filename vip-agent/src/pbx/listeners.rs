@@ -35,8 +35,7 @@ pub(crate) async fn watch(critical: Vec<Arc<Runner>>, report: impl Fn(Vec<Listen
         let has_new = found.keys().any(|inode| !known.contains_key(inode));
         for runner in &critical {
             if has_new {
-                let ids = runner.processes().await.into_iter();
-                processes.extend(ids.map(|id| Process::with_id(id.as_raw_nonzero())));
+                processes.extend(runner.processes().await);
             }
             if let Some(compose) = runner.compose() {
                 listeners.extend(compose.published_ports().await);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use holdfast_config::Unit;
 use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::words;
-use holdfast_system::processes::{Process, examples};
+use holdfast_system::processes::examples;
 use holdfast_system::{escape, mounts};
 use tokio::task::spawn_blocking;
 
@@ -31,8 +31,8 @@ pub(crate) async fn watch(
             let processes = runner.processes().await;
             let scan = move || {
                 let host = mounts::own().unwrap_or_default();
-                let processes = processes.iter().map(|id| Process::with_id(id.as_raw_nonzero()));
                 processes
+                    .iter()
                     .flat_map(|process| process.written_local_files(&host))
                     .collect::<BTreeSet<_>>()
             };

@@ -22,13 +22,13 @@ use holdfast_proto::control::{DataVersion, Listener, RecordedImage, Software, Tc
 use holdfast_system::{links, readers};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::clock;
 use crate::pbx::needs::{Needs, unavailable};
 use crate::pbx::server::Server;
 use crate::pbx::units::{Binds, ClusterView, DropIns, Runner, UnitSet, certbot, misconfigured, packages};
-use crate::pbx::{local_data, ports, stale_users};
+use crate::pbx::{listeners, local_data, ports, stale_users};
 
 const EVERY: Duration = Duration::from_secs(5);
 const HOST_EVERY: Duration = Duration::from_secs(1);
@@ -98,7 +98,7 @@ pub(crate) struct Surveyor {
     server: Server,
     inventory: watch::Sender<Inventory>,
     drop_ins: Arc<Mutex<DropIns>>,
-    tasks: Vec<JoinHandle<()>>,
+    tasks: JoinSet<()>,
 }
 
 impl Surveyor {
@@ -110,7 +110,7 @@ impl Surveyor {
             server: Server::new(config),
             inventory,
             drop_ins: Arc::default(),
-            tasks: Vec::new(),
+            tasks: JoinSet::new(),
         };
         (surveyor, receiver)
     }
@@ -146,32 +146,28 @@ impl Surveyor {
             .collect();
         self.server
             .require(needs.units.iter().flat_map(|unit| unit.requires.clone()));
-        self.tasks.iter().for_each(JoinHandle::abort);
+        // Dropping the old set aborts its tasks.
+        self.tasks = JoinSet::new();
         let binds = units.binds.clone();
         let cluster = units.cluster.clone();
         self.inventory
             .send_modify(|inventory| inventory.unbound = binds.unbound());
-        self.tasks = vec![
-            tokio::spawn(take_inventory(
-                surveys.collect(),
-                Arc::new(needs),
-                self.server.clone(),
-                binds.clone(),
-                cluster.clone(),
-                self.inventory.clone(),
-            )),
-            tokio::spawn(watch_host(binds.clone(), cluster.clone(), self.inventory.clone())),
-            tokio::spawn(keep_drop_ins(
-                self.drop_ins.clone(),
-                binds.clone(),
-                self.reporter(Check::DropIns),
-            )),
-            tokio::spawn(local_data::watch(
-                critical.clone(),
-                cluster.clone(),
-                self.reporter(Check::LocalData),
-            )),
-        ];
+        self.tasks.spawn(take_inventory(
+            surveys.collect(),
+            Arc::new(needs),
+            self.server.clone(),
+            binds.clone(),
+            cluster.clone(),
+            self.inventory.clone(),
+        ));
+        self.tasks
+            .spawn(watch_host(binds.clone(), cluster.clone(), self.inventory.clone()));
+        let report = self.reporter(Check::DropIns);
+        self.tasks
+            .spawn(keep_drop_ins(self.drop_ins.clone(), binds.clone(), report));
+        let report = self.reporter(Check::LocalData);
+        self.tasks
+            .spawn(local_data::watch(critical.clone(), cluster.clone(), report));
         self.inventory
             .send_modify(|inventory| inventory.faults.retain(|check, _| !matches!(check, Check::Command(_))));
         for member in units
@@ -182,27 +178,22 @@ impl Surveyor {
             let runner = member.runner.clone();
             let report = self.reporter(Check::Command(member.id));
             self.tasks
-                .push(tokio::spawn(async move { runner.watch_check_command(report).await }));
+                .spawn(async move { runner.watch_check_command(report).await });
         }
         let inventory = self.inventory.clone();
         let report = move |found| inventory.send_modify(|inventory| inventory.listeners = found);
         let inventory = self.inventory.clone();
         let report_ports = move |found| inventory.send_modify(|inventory| inventory.tcp_ports = found);
+        let report_users = self.reporter(Check::StaleUsers);
         if critical.is_empty() {
             report(Vec::new());
             report_ports(None);
-            self.reporter(Check::StaleUsers)(Vec::new());
+            report_users(Vec::new());
         } else {
             let critical: Vec<_> = critical.into_iter().map(|(_, runner)| runner).collect();
-            self.tasks
-                .push(tokio::spawn(ports::watch(critical.clone(), report_ports)));
-            self.tasks.push(tokio::spawn(stale_users::watch(
-                binds,
-                cluster,
-                self.reporter(Check::StaleUsers),
-            )));
-            self.tasks
-                .push(tokio::spawn(crate::pbx::listeners::watch(critical, report)));
+            self.tasks.spawn(ports::watch(critical.clone(), report_ports));
+            self.tasks.spawn(stale_users::watch(binds, cluster, report_users));
+            self.tasks.spawn(listeners::watch(critical, report));
         }
     }
 

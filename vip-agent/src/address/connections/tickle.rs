@@ -7,9 +7,9 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
+use rustix::net::sockopt::set_socket_send_buffer_size_force;
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 
 use crate::address::frames;
@@ -23,7 +23,7 @@ const NUMBERS: [[u32; 2]; 4] = [[0, 0], [0, 1 << 31], [1 << 31, 0], [1 << 31, 1 
 const BURST: usize = 128;
 const BURST_PAUSE: Duration = Duration::from_millis(1);
 /// The buffer is large, because a segment for a client that is gone stays in it until its neighbour lookup fails.
-const SEND_BUFFER_BYTES: libc::c_int = 32 << 20;
+const SEND_BUFFER_BYTES: usize = 32 << 20;
 
 /// Sends four tickle ACKs for each connection. They must all belong to `vip`, which must be on this node.
 pub(super) async fn tickle(vip: IpAddr, connections: &[Connection]) -> io::Result<()> {
@@ -50,19 +50,8 @@ fn open(vip: IpAddr) -> io::Result<Socket> {
     // A raw socket would otherwise receive a copy of every segment.
     socket.attach_filter(&[SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0)])?;
     socket.bind(&from.into())?;
-    let bytes = SEND_BUFFER_BYTES;
-    let value = (&raw const bytes).cast();
-    let length = size_of_val(&bytes) as libc::socklen_t;
-    // SAFETY: the option takes an int, which outlives the call. If it is refused, the default size applies.
-    unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            libc::SOL_SOCKET,
-            libc::SO_SNDBUFFORCE,
-            value,
-            length,
-        )
-    };
+    // If this is refused, the default size applies.
+    let _ = set_socket_send_buffer_size_force(&socket, SEND_BUFFER_BYTES);
     Ok(socket)
 }
 

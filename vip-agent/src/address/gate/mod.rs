@@ -44,9 +44,9 @@ impl Gate {
     /// Loads the programs and tests them, but attaches nothing. If an earlier agent has left a gate on one of the
     /// interfaces, this one starts with the same end of the lease, so that it can replace that gate at any time.
     pub(crate) fn load(addresses: &[IpAddr], interfaces: &[u32]) -> Result<Self> {
-        let map = Map::create().map_err(failed("creating its BPF map"))?;
+        let map = Map::create().map_err(Error::io("creating its BPF map"))?;
         let load = |direction| {
-            Program::load(&assemble(direction, addresses, map.fd())).map_err(failed("loading its BPF program"))
+            Program::load(&assemble(direction, addresses, map.fd())).map_err(Error::io("loading its BPF program"))
         };
         let ingress = load(Direction::Ingress)?;
         let egress = load(Direction::Egress)?;
@@ -87,7 +87,7 @@ impl Gate {
     fn drops_with_lease_left(&self, address: IpAddr, lease_left: Duration) -> Result<bool> {
         self.close_at(clock::now().boot.plus(lease_left));
         let verdict = self.egress.verdict(&frame_from(address));
-        Ok(verdict.map_err(failed("testing its BPF program"))? == DROP)
+        Ok(verdict.map_err(Error::io("testing its BPF program"))? == DROP)
     }
 
     /// Sets the time from which the VIPs are silenced. Zero means that there is nothing to silence.
@@ -139,7 +139,7 @@ impl Gate {
             Ok(false) => Err(Error::GateNotFirst { index: hook.interface }),
             // The interface has just been deleted, together with its addresses.
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
-            Err(error) => Err(failed("attaching its BPF program, which needs Linux 6.6")(error)),
+            Err(error) => Err(Error::io("attaching its BPF program, which needs Linux 6.6")(error)),
         }
     }
 }
@@ -197,12 +197,4 @@ fn frame_from(address: IpAddr) -> Vec<u8> {
     let mut packet = [0; 48];
     packet[source_at..source_at + source.len()].copy_from_slice(&source);
     [frames::ethernet([0; 6], [0; 6], protocol), packet.into()].concat()
-}
-
-/// Returns a function that adds to an I/O error what the gate was `doing`.
-fn failed(doing: &'static str) -> impl Fn(io::Error) -> Error {
-    move |source| Error::Io {
-        doing: doing.to_owned(),
-        source,
-    }
 }

@@ -9,14 +9,11 @@ const PORT: u16 = 179;
 /// session that has failed or timed out.
 pub(super) async fn find_session() -> Result<()> {
     let listed = tokio::task::spawn_blocking(|| has_connection_on(PORT)).await;
-    match listed.unwrap_or_else(|error| Err(error.into())) {
-        Ok(true) => Ok(()),
-        Ok(false) => Err(Error::Unhealthy {
-            what: "there is no BGP session, so nothing would announce the VIP".to_owned(),
-        }),
-        Err(source) => Err(Error::Io {
-            doing: "listing the TCP connections".to_owned(),
-            source,
-        }),
+    let listed = listed.unwrap_or_else(|error| Err(error.into()));
+    if listed.map_err(Error::io("listing the TCP connections"))? {
+        return Ok(());
     }
+    Err(Error::unhealthy(
+        "there is no BGP session, so nothing would announce the VIP",
+    ))
 }

@@ -17,10 +17,7 @@ pub(super) async fn ask() -> Result<()> {
     );
     let (done, ended) = tokio::sync::oneshot::channel();
     let thread = std::thread::Builder::new().spawn(move || done.send((name, 0).to_socket_addrs().is_ok()));
-    thread.map_err(|source| Error::Io {
-        doing: "asking the name servers".to_owned(),
-        source,
-    })?;
+    thread.map_err(Error::io("asking the name servers"))?;
     let _ = ended.await;
     Ok(())
 }

@@ -64,9 +64,9 @@ impl Gateways {
             .map(|link| Box::pin(link.ask()))
             .collect();
         if asked.is_empty() {
-            return Err(Error::Unhealthy {
-                what: format!("{doing}: cannot open a packet socket on its interface"),
-            });
+            return Err(Error::unhealthy(format!(
+                "{doing}: cannot open a packet socket on its interface"
+            )));
         }
         with_timeout(within, &doing, async { select_ok(asked).await.map(drop) }).await
     }

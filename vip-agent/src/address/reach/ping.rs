@@ -16,13 +16,10 @@ pub(super) const REPEAT_EVERY: Duration = Duration::from_millis(300);
 
 /// Succeeds if one address of the host answers.
 pub(super) async fn ping(host: impl ToSocketAddrs) -> Result<()> {
-    let failed = |source| Error::Io {
-        doing: "ping".to_owned(),
-        source,
-    };
+    let failed = Error::io("ping");
     let echoes: Vec<_> = lookup_host(host)
         .await
-        .map_err(failed)?
+        .map_err(&failed)?
         .map(|address| Box::pin(echo(address)))
         .collect();
     if echoes.is_empty() {

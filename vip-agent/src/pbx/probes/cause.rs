@@ -68,9 +68,7 @@ mod tests {
     #[test]
     fn a_full_conntrack_table_does_not_excuse_a_bad_answer() {
         let exit_code = Error::command_failed("probe".to_owned(), ExitStatus::from_raw(1 << 8), None);
-        let status_code = Error::Unhealthy {
-            what: "answered 500".to_owned(),
-        };
+        let status_code = Error::unhealthy("answered 500");
         let refused = Error::Io {
             doing: "connecting".to_owned(),
             source: io::Error::from_raw_os_error(libc::ECONNREFUSED),

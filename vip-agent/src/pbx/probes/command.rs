@@ -31,9 +31,7 @@ async fn finish(program: Program, command: String) -> Result<String> {
         Ok(ended) => Err(Error::command_failed(command, ended.status, last_line(&ended.errors))),
         Err(program::Error::Start { cause, .. }) => Err(Error::Spawn { command, source: cause }),
         Err(program::Error::Slow { after, .. }) => Err(Error::CommandSlow { command, after }),
-        Err(error) => Err(Error::Unhealthy {
-            what: error.to_string(),
-        }),
+        Err(error) => Err(Error::unhealthy(error)),
     }
 }
 

@@ -21,17 +21,12 @@ pub(super) fn describe(url: &str) -> String {
 
 pub(super) async fn get(url: &str) -> Result<()> {
     let shown = describe(url);
-    let unhealthy = |what: String| Error::Unhealthy {
-        what: format!("{shown}: {what}"),
-    };
+    let unhealthy = |what: String| Error::unhealthy(format!("{shown}: {what}"));
     let uri: Uri = url.parse().map_err(|error| unhealthy(format!("{error}")))?;
     let host = uri.host().ok_or_else(|| unhealthy("the URL has no host".to_owned()))?;
     let port = uri.port_u16().unwrap_or(80);
     let stream = TcpStream::connect((host.trim_matches(['[', ']']), port)).await;
-    let stream = stream.map_err(|source| Error::Io {
-        doing: format!("{shown}: connecting"),
-        source,
-    })?;
+    let stream = stream.map_err(Error::io(format!("{shown}: connecting")))?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|error| unhealthy(error.to_string()))?;

@@ -4,11 +4,11 @@ mod cause;
 mod command;
 mod http;
 mod sip;
-mod tcp;
 
 use std::time::Duration;
 
 use holdfast_config::{Config, Health};
+use tokio::net::TcpStream;
 
 pub(crate) use cause::{cause_of, explain_shortage};
 pub(crate) use command::{output_of, run};
@@ -55,7 +55,11 @@ async fn probe_from(health: &Health, environment: &Environment, within: Duration
     match health {
         Health::Command(words) => run(words, environment, within).await,
         Health::Sip(target) => with_timeout(within, &sip::describe(target), sip::options(target, from)).await,
-        Health::Tcp(address) => with_timeout(within, &format!("connecting to {address}"), tcp::connect(*address)).await,
+        Health::Tcp(address) => {
+            let doing = format!("connecting to {address}");
+            let connect = async { TcpStream::connect(*address).await.map(drop).map_err(Error::io(&doing)) };
+            with_timeout(within, &doing, connect).await
+        }
         Health::Http(url) => with_timeout(within, &http::describe(url), http::get(url)).await,
     }
 }

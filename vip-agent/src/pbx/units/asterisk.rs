@@ -131,9 +131,9 @@ pub(super) fn find_all() -> Vec<Process> {
 
 fn search(scope: &Scope) -> Vec<Found> {
     match scope {
-        Scope::Cgroup(directory) => cgroup::members_below(directory)
-            .iter()
-            .filter_map(|pid| examine(Process::with_id(pid.as_raw_nonzero())))
+        Scope::Cgroup(directory) => cgroup::processes_below(directory)
+            .into_iter()
+            .filter_map(examine)
             .collect(),
         Scope::Machine => Process::all().filter_map(examine).collect(),
     }

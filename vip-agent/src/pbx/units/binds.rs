@@ -108,7 +108,7 @@ impl Binds {
             failures
                 .into_iter()
                 .next()
-                .map_or(Ok(()), |(_, what)| Err(Error::Unhealthy { what }))
+                .map_or(Ok(()), |(_, what)| Err(Error::unhealthy(what)))
         })
         .await
     }

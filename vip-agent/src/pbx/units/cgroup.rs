@@ -14,6 +14,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+use holdfast_system::processes::Process;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
@@ -58,10 +59,7 @@ impl Cgroup {
         }
         let members = directory.join("cgroup.procs");
         let file = OpenOptions::new().write(true).open(&members);
-        let file = file.map_err(|source| Error::Io {
-            doing: format!("opening {}", members.display()),
-            source,
-        })?;
+        let file = file.map_err(Error::io(format!("opening {}", members.display())))?;
         // SAFETY: write is async-signal-safe, and the file stays open in the closure until the child has used it.
         unsafe {
             command.pre_exec(move || enter(&file));
@@ -105,13 +103,7 @@ impl Cgroup {
         for pid in self.members() {
             match kill_process(pid, signal) {
                 Ok(()) | Err(rustix::io::Errno::SRCH) => {}
-                Err(error) => {
-                    let doing = format!("sending {signal:?} to process {pid}");
-                    return Err(Error::Io {
-                        doing,
-                        source: error.into(),
-                    });
-                }
+                Err(error) => return Err(Error::io(format!("sending {signal:?} to process {pid}"))(error.into())),
             }
         }
         Ok(())
@@ -185,6 +177,12 @@ pub(super) fn members_below(directory: &Path) -> Vec<Pid> {
         members.extend(members_below(&entry.path()));
     }
     members
+}
+
+/// Returns the same as `members_below`, for a caller that may read the processes' files in /proc.
+pub(super) fn processes_below(directory: &Path) -> Vec<Process> {
+    let members = members_below(directory).into_iter();
+    members.map(|id| Process::with_id(id.as_raw_nonzero())).collect()
 }
 
 /// Returns the directory of this process's own cgroup v2.

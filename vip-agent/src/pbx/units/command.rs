@@ -132,9 +132,10 @@ impl UnitKind for Command {
         // crashed must not stay.
         match ended {
             Ok(()) if self.sandbox.cgroup.populated() => Ok(()),
-            Ok(()) => Err(Error::Unhealthy {
-                what: format!("`{}` exited and left no process running", program_of(&start)),
-            }),
+            Ok(()) => Err(Error::unhealthy(format!(
+                "`{}` exited and left no process running",
+                program_of(&start)
+            ))),
             Err(error) => self.sandbox.cgroup.kill().and(Err(error)),
         }
     }

@@ -7,7 +7,7 @@
 //! (`docs/internals/adr/0038-hold.md`).
 
 use crate::error::{Error, Result};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -24,11 +24,8 @@ pub(super) struct Freezer {
 fn write(cgroup: &Path, file: &str, value: &str) -> Result<()> {
     let is_gone = |error: &io::Error| error.kind() == ErrorKind::NotFound || error.raw_os_error() == Some(libc::ENODEV);
     match fs::write(cgroup.join(file), value) {
-        Err(source) if !is_gone(&source) => Err(Error::Io {
-            doing: format!("writing {}", cgroup.join(file).display()),
-            source,
-        }),
-        _ => Ok(()),
+        Err(error) if is_gone(&error) => Ok(()),
+        written => written.map_err(Error::io(format!("writing {}", cgroup.join(file).display()))),
     }
 }
 
@@ -42,12 +39,8 @@ fn is_set(cgroup: &Path) -> Option<bool> {
 }
 
 impl Freezer {
-    fn frozen(&self) -> MutexGuard<'_, Vec<PathBuf>> {
-        self.frozen.lock()
-    }
-
     pub(super) fn freeze(&self, cgroups: Vec<PathBuf>) -> Result<()> {
-        let mut frozen = self.frozen();
+        let mut frozen = self.frozen.lock();
         *frozen = cgroups;
         frozen.iter().try_for_each(|cgroup| write(cgroup, "cgroup.freeze", "1"))
     }
@@ -61,17 +54,17 @@ impl Freezer {
     }
 
     pub(super) fn is_frozen(&self) -> bool {
-        !self.frozen().is_empty()
+        !self.frozen.lock().is_empty()
     }
 
     /// Returns true if the unit should be frozen, but one of the remembered cgroups or of those in `more` is not.
     pub(super) fn has_thawed_cgroup(&self, more: &[PathBuf]) -> bool {
-        let frozen = self.frozen();
+        let frozen = self.frozen.lock();
         !frozen.is_empty() && frozen.iter().chain(more).any(|cgroup| is_set(cgroup) == Some(false))
     }
 
     pub(super) fn thaw(&self) -> Result<()> {
-        let mut frozen = self.frozen();
+        let mut frozen = self.frozen.lock();
         frozen.iter().try_for_each(|cgroup| thaw(cgroup))?;
         frozen.clear();
         Ok(())
@@ -80,7 +73,8 @@ impl Freezer {
     /// Kills the frozen cgroups, and then thaws them. A task with SIGKILL pending never returns to its program, so the
     /// thaw only makes the cgroups usable again.
     pub(super) fn kill(&self) -> Result<()> {
-        self.frozen()
+        self.frozen
+            .lock()
             .iter()
             .try_for_each(|cgroup| write(cgroup, "cgroup.kill", "1"))?;
         self.thaw()

@@ -186,17 +186,11 @@ impl Reporter {
 
 /// Freezes the result of `UnitKind::cgroups`.
 pub(super) fn freeze_all(freezer: &Freezer, cgroups: Option<Vec<PathBuf>>) -> Result<()> {
-    match cgroups {
-        Some(cgroups) => freezer.freeze(cgroups),
-        None => Err(Error::Unhealthy {
-            what: "its processes are not all in a known cgroup (v2)".to_owned(),
-        }),
-    }
+    let unknown = || Error::unhealthy("its processes are not all in a known cgroup (v2)");
+    freezer.freeze(cgroups.ok_or_else(unknown)?)
 }
 
 /// Returns the error for a unit that cannot restart a part of itself.
 pub(super) fn only_as_a_whole() -> Error {
-    Error::Unhealthy {
-        what: "this kind of unit can only be restarted as a whole".to_owned(),
-    }
+    Error::unhealthy("this kind of unit can only be restarted as a whole")
 }

@@ -56,11 +56,8 @@ impl Output {
 
     #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
     fn open(&self, run: &Path) -> Result<pipe::Receiver> {
-        let failed = |source| Error::Io {
-            doing: format!("creating the pipe {}", self.pipe.display()),
-            source,
-        };
-        fs::create_dir_all(run).map_err(failed)?;
+        let failed = Error::io(format!("creating the pipe {}", self.pipe.display()));
+        fs::create_dir_all(run).map_err(&failed)?;
         match mkfifoat(rustix::fs::CWD, &self.pipe, Mode::RUSR | Mode::WUSR) {
             Ok(()) | Err(rustix::io::Errno::EXIST) => {}
             Err(error) => return Err(failed(error.into())),
@@ -75,15 +72,12 @@ impl Output {
     /// starting.
     #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
     pub(super) fn attach(&self, command: &mut Command) -> Result<()> {
-        let failed = |source| Error::Io {
-            doing: format!("opening {}", self.pipe.display()),
-            source,
-        };
+        let failed = Error::io(format!("opening {}", self.pipe.display()));
         let both = OpenOptions::new().read(true).write(true).open(&self.pipe);
         let both = both
             .or_else(|_| OpenOptions::new().write(true).open("/dev/null"))
-            .map_err(failed)?;
-        command.stdout(both.try_clone().map_err(failed)?).stderr(both);
+            .map_err(&failed)?;
+        command.stdout(both.try_clone().map_err(&failed)?).stderr(both);
         Ok(())
     }
 

@@ -92,16 +92,15 @@ impl Runner {
     }
 
     /// Returns the processes in the unit's cgroups, or none if those are not known.
-    pub(crate) async fn processes(&self) -> Vec<rustix::process::Pid> {
+    pub(crate) async fn processes(&self) -> Vec<Process> {
         let cgroups = self.kind.cgroups().await.ok().flatten().unwrap_or_default();
-        cgroups.iter().flat_map(|path| cgroup::members_below(path)).collect()
+        cgroups.iter().flat_map(|path| cgroup::processes_below(path)).collect()
     }
 
     /// Returns the processes that serve calls, or `None` if systemd or Docker does not answer.
     pub(crate) async fn critical_processes(&self) -> Option<Vec<Process>> {
         let cgroups = self.kind.critical_cgroups(&self.unit.settings.get()).await.ok()?;
-        let members = cgroups.iter().flatten().flat_map(|path| cgroup::members_below(path));
-        let mut processes: Vec<Process> = members.map(|id| Process::with_id(id.as_raw_nonzero())).collect();
+        let mut processes = Vec::from_iter(cgroups.iter().flatten().flat_map(|path| cgroup::processes_below(path)));
         if matches!(self.kind.asterisk_scope(), Some(Scope::Machine)) {
             processes.extend(tokio::task::spawn_blocking(asterisk::find_all).await.ok()?);
         }

@@ -64,10 +64,10 @@ impl Sandbox {
     }
 
     async fn wait(&self, words: &[String], mut child: Child) -> Result<()> {
-        let status = child.wait().await.map_err(|source| Error::Io {
-            doing: format!("waiting for `{}`", program_of(words)),
-            source,
-        })?;
+        let status = child
+            .wait()
+            .await
+            .map_err(Error::io(format!("waiting for `{}`", program_of(words))))?;
         if status.success() {
             return Ok(());
         }

@@ -3,6 +3,8 @@
 //! Starting a program waits until the kernel has read it. That takes as long as its disk hangs, or as long as the mount
 //! is suspended if the program is on the mount. Two such starts on the runtime's two threads would stop all fencing.
 
+use std::io;
+
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 
@@ -11,10 +13,9 @@ use crate::error::{Error, Result};
 /// Runs `start` on a thread of its own. If the caller is cancelled, the result is dropped when it arrives.
 pub(crate) async fn off_runtime<T: Send + 'static>(start: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let started = tokio::task::spawn_blocking(start).await;
-    started.map_err(|error| Error::Io {
-        doing: "starting a command".to_owned(),
-        source: error.into(),
-    })?
+    started
+        .map_err(io::Error::from)
+        .map_err(Error::io("starting a command"))?
 }
 
 /// Starts the command, and returns it with a guard that kills its process group. `text` names the command in an error.

@@ -193,9 +193,9 @@ impl Version {
     fn require_recorded(&self, unit: &str, installed: &str) -> Result<()> {
         match self.recorded(unit) {
             recorded if recorded.is_empty() || recorded == installed => Ok(()),
-            recorded => Err(Error::Unhealthy {
-                what: format!("this node has version {installed}, and the data has {recorded}"),
-            }),
+            recorded => Err(Error::unhealthy(format!(
+                "this node has version {installed}, and the data has {recorded}"
+            ))),
         }
     }
 
@@ -221,9 +221,9 @@ impl Version {
         ) {
             None => Ok(()),
             Some(Change::BeginUpgrade) if may_upgrade => Ok(()),
-            Some(_) => Err(Error::Unhealthy {
-                what: format!("the data may have another version than {installed}; see `holdfast status`"),
-            }),
+            Some(_) => Err(Error::unhealthy(format!(
+                "the data may have another version than {installed}; see `holdfast status`"
+            ))),
         }
     }
 

@@ -138,17 +138,11 @@ async fn perform(docker: &Docker, request: Request, sink: &mpsc::UnboundedSender
                 name: Some(RestartPolicyNameEnum::NO),
                 maximum_retry_count: None,
             });
-            unless_gone(
-                docker
-                    .update_container(
-                        &id,
-                        ContainerUpdateBody {
-                            restart_policy,
-                            ..Default::default()
-                        },
-                    )
-                    .await,
-            )?
+            let update = ContainerUpdateBody {
+                restart_policy,
+                ..Default::default()
+            };
+            unless_gone(docker.update_container(&id, update).await)?
         }
         Request::Start(id) => Answer::Done(docker.start_container(&id, None).await?),
         Request::Stop(id, grace) => {
@@ -194,17 +188,11 @@ async fn perform(docker: &Docker, request: Request, sink: &mpsc::UnboundedSender
         }
         Request::Tag(id, name) => {
             info!("giving the name {name} to the image that belongs to the data");
-            Answer::Done(
-                docker
-                    .tag_image(
-                        &id,
-                        Some(TagImageOptions {
-                            repo: Some(name),
-                            tag: None,
-                        }),
-                    )
-                    .await?,
-            )
+            let options = TagImageOptions {
+                repo: Some(name),
+                tag: None,
+            };
+            Answer::Done(docker.tag_image(&id, Some(options)).await?)
         }
         Request::RemoveImage(id, names) => Answer::Done(remove_image(docker, &id, &names).await?),
         Request::TryImage(id) => try_image(docker, id).await?,
@@ -262,41 +250,26 @@ fn events(docker: &Docker, from_ms: u64, until_ms: Option<u64>) -> impl Stream<I
 }
 
 async fn exec(docker: &Docker, container: &str, command: Vec<String>) -> Api<String> {
-    let id = docker
-        .create_exec(
-            container,
-            ExecConfig {
-                cmd: Some(command),
-                ..Default::default()
-            },
-        )
-        .await?
-        .id;
-    docker
-        .start_exec(
-            &id,
-            Some(StartExecOptions {
-                detach: true,
-                ..Default::default()
-            }),
-        )
-        .await?;
+    let config = ExecConfig {
+        cmd: Some(command),
+        ..Default::default()
+    };
+    let id = docker.create_exec(container, config).await?.id;
+    let options = StartExecOptions {
+        detach: true,
+        ..Default::default()
+    };
+    docker.start_exec(&id, Some(options)).await?;
     Ok(id)
 }
 
 async fn remove(docker: &Docker, container: &str, with_volumes: bool) -> Api<Answer> {
-    unless_gone(
-        docker
-            .remove_container(
-                container,
-                Some(RemoveContainerOptions {
-                    force: true,
-                    v: with_volumes,
-                    link: false,
-                }),
-            )
-            .await,
-    )
+    let options = RemoveContainerOptions {
+        force: true,
+        v: with_volumes,
+        link: false,
+    };
+    unless_gone(docker.remove_container(container, Some(options)).await)
 }
 
 /// Removes an image by its names, unless a container uses it. That is checked first, because Docker itself would remove

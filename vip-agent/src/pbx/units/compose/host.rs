@@ -196,9 +196,8 @@ impl Server {
             .await
             .inspect_err(|_| self.program.set(None))?;
         let name = config.project.clone().unwrap_or_else(|| directory_name(&config.file));
-        let mut project = Project::parse(&text, &name).map_err(|why| Error::Unhealthy {
-            what: format!("reading {}: {why}", config.file.display()),
-        })?;
+        let mut project = Project::parse(&text, &name)
+            .map_err(|why| Error::unhealthy(format!("reading {}: {why}", config.file.display())))?;
         off_runtime(move || {
             for path in project
                 .services
@@ -219,8 +218,7 @@ impl Server {
             .join(format!("{}@{}.json", settings.unit.name, up.services[0]));
         let name = file.display().to_string();
         let doing = format!("writing {name}");
-        off_runtime(move || handoff::replace(&file, &up.overrides).map_err(|source| Error::Io { doing, source }))
-            .await?;
+        off_runtime(move || handoff::replace(&file, &up.overrides).map_err(Error::io(doing))).await?;
         let mut arguments = vec!["--file", &name, "up", "--no-deps"];
         arguments.extend(if up.starts {
             ["--detach", "--no-recreate"]
@@ -237,14 +235,9 @@ impl Server {
         let config = config.clone();
         let known = *self.program.get();
         let (program, files) = off_runtime(move || {
-            config.check_aliases().map_err(|what| Error::Unhealthy { what })?;
+            config.check_aliases().map_err(Error::unhealthy)?;
             let program = known.map_or_else(|| docker::Compose::find().map(|compose| compose.words), Ok);
-            Ok((
-                program.map_err(|error| Error::Unhealthy {
-                    what: error.to_string(),
-                })?,
-                config.files(),
-            ))
+            Ok((program.map_err(Error::unhealthy)?, config.files()))
         })
         .await?;
         self.program.set(Some(program));

@@ -8,7 +8,9 @@ use holdfast_config::{Unit, UnitControl};
 use holdfast_health::status::parity::OpenFiles;
 use vip_agent_core::{Observation, Reported, Seen, Verb};
 
-use super::{Compose, Mode};
+use super::Compose;
+use super::driver::Message;
+use super::owner::{Command, Mode, Reply};
 use crate::error::Result;
 use crate::pbx::units::freezer::Freezer;
 use crate::pbx::units::kind::{self, Reporter, UnitKind};
@@ -16,24 +18,26 @@ use crate::pbx::units::kind::{self, Reporter, UnitKind};
 #[async_trait]
 impl UnitKind for Compose {
     fn reconfigure(&self, unit: &Unit) {
-        Compose::reconfigure(self, unit);
+        self.send(Message::Reconfigure(unit.clone().into()));
     }
 
+    /// Begins to start the whole project. The checks show how each service fares.
     async fn start(&self) -> Result<()> {
-        Compose::start(self).await
+        self.ask(Command::Start).await.map(drop)
     }
 
     async fn restart_part(&self, verb: Verb) -> Result<()> {
-        match verb {
-            Verb::RestartService(id) => self.restart_service(id, Mode::Restart).await,
-            Verb::RestartServiceGracefully(id) => self.restart_service(id, Mode::GracefulRestart).await,
-            _ => Err(kind::only_as_a_whole()),
-        }
+        let restart = match verb {
+            Verb::RestartService(id) => Command::Restart(id, Mode::Restart),
+            Verb::RestartServiceGracefully(id) => Command::Restart(id, Mode::GracefulRestart),
+            _ => return Err(kind::only_as_a_whole()),
+        };
+        self.ask(restart).await.map(drop)
     }
 
     /// The owner knows the stop timeout from the unit's settings.
     async fn stop(&self, _within: Duration) -> Result<()> {
-        Compose::stop(self).await
+        self.ask(Command::Stop).await.map(drop)
     }
 
     async fn kill(&self) -> Result<()> {
@@ -44,8 +48,9 @@ impl UnitKind for Compose {
         Compose::freeze(self, |cgroups| kind::freeze_all(freezer, cgroups)).await
     }
 
+    /// A container that is about to run counts too. A hold depends on this, so the kernel is asked first.
     async fn runs(&self) -> Result<bool> {
-        Compose::runs(self).await
+        Ok(Compose::cgroups(self).is_some() || matches!(self.ask(Command::Runs).await?, Reply::Runs(true)))
     }
 
     async fn observe(&self) -> Observation {
@@ -70,11 +75,18 @@ impl UnitKind for Compose {
         Ok(Compose::cgroups(self))
     }
 
+    /// This fails while Docker cannot list containers.
     async fn critical_cgroups(&self, settings: &Unit) -> Result<Option<Vec<PathBuf>>> {
         let UnitControl::Compose(compose) = &settings.control else {
             return Ok(None);
         };
-        self.cgroups_of_critical_services(compose).await
+        let mut ids = Vec::new();
+        for container in self.list().await?.iter() {
+            if container.service.as_ref().is_some_and(|name| compose.is_critical(name)) {
+                ids.push(container.id.clone());
+            }
+        }
+        Ok(self.host.cgroups(&ids))
     }
 
     /// Each service has its own limit, which the survey reports.

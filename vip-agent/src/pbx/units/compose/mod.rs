@@ -33,7 +33,6 @@ use self::container::Container;
 use self::driver::{Driver, Message, Published};
 use self::engine::Engine;
 use self::host::{Host, Server};
-pub(crate) use self::owner::Mode;
 use self::owner::{Command, Reply};
 use super::{ClusterView, Environment, UnitContext};
 use crate::error::{Error, Result};
@@ -74,11 +73,7 @@ impl Compose {
         let reply = replied
             .await
             .unwrap_or_else(|_| Err("its supervision has ended. Restart vip-agent".to_owned()));
-        reply.map_err(|what| Error::Unhealthy { what })
-    }
-
-    pub(crate) fn reconfigure(&self, unit: &Unit) {
-        self.send(Message::Reconfigure(unit.clone().into()));
+        reply.map_err(Error::unhealthy)
     }
 
     /// Reports each stop and start of a service that somebody else asks for, before any reply that shows its effect.
@@ -89,19 +84,6 @@ impl Compose {
     /// Returns why Docker is dead or hung. One that is merely slow is no error, and only delays the replies.
     pub(crate) fn engine_error(&self) -> Option<String> {
         self.published.borrow().outage.clone()
-    }
-
-    /// Begins to start the whole project. The checks show how each service fares.
-    pub(crate) async fn start(&self) -> Result<()> {
-        self.ask(Command::Start).await.map(drop)
-    }
-
-    pub(crate) async fn restart_service(&self, id: u16, mode: Mode) -> Result<()> {
-        self.ask(Command::Restart(id, mode)).await.map(drop)
-    }
-
-    pub(crate) async fn stop(&self) -> Result<()> {
-        self.ask(Command::Stop).await.map(drop)
     }
 
     /// Kills every container of the project at once, and then waits for those that Docker is still starting.
@@ -124,11 +106,6 @@ impl Compose {
 
     fn containers(&self) -> Vec<String> {
         self.published.borrow().containers.clone()
-    }
-
-    /// Whether any container of the project runs or is about to. A hold depends on this, so the kernel is asked first.
-    pub(crate) async fn runs(&self) -> Result<bool> {
-        Ok(self.cgroups().is_some() || matches!(self.ask(Command::Runs).await?, Reply::Runs(true)))
     }
 
     pub(crate) async fn check(&self) -> Result<Check> {
@@ -163,17 +140,6 @@ impl Compose {
             .iter()
             .flat_map(|container| container.ports.clone())
             .collect()
-    }
-
-    /// Like `cgroups`, for the containers of the critical services. It fails while Docker cannot list containers.
-    async fn cgroups_of_critical_services(&self, config: &holdfast_config::Compose) -> Result<Option<Vec<PathBuf>>> {
-        let mut ids = Vec::new();
-        for container in self.list().await?.iter() {
-            if container.service.as_ref().is_some_and(|name| config.is_critical(name)) {
-                ids.push(container.id.clone());
-            }
-        }
-        Ok(self.host.cgroups(&ids))
     }
 
     async fn list(&self) -> Result<Arc<[Container]>> {

@@ -466,9 +466,10 @@ impl Systemd {
         let reply = self.manager(METHOD, &(vec![self.unit.as_str()],)).await?;
         let rows = reply.body().deserialize::<Vec<UnitRow>>();
         let Some(row) = rows.map_err(|source| self.error(METHOD, source))?.pop() else {
-            return Err(Error::Unhealthy {
-                what: format!("systemd does not accept {:?} as the name of a unit", self.unit),
-            });
+            return Err(Error::unhealthy(format!(
+                "systemd does not accept {:?} as the name of a unit",
+                self.unit
+            )));
         };
         let (_, _, _, state, detail, _, _, job, ..) = row;
         Ok(Reading {

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, thread};
 
+use holdfast_system::safe_path::unless_missing;
 use holdfast_system::systemctl;
 use parking_lot::Mutex;
 use tokio::net::UnixListener;
@@ -81,13 +82,7 @@ fn create_directory() -> io::Result<()> {
 }
 
 fn remove(file: &Path) -> io::Result<()> {
-    fs::remove_file(file).or_else(|error| {
-        if error.kind() == ErrorKind::NotFound {
-            Ok(())
-        } else {
-            Err(error)
-        }
-    })
+    unless_missing(fs::remove_file(file)).map(drop)
 }
 
 /// Does the helper's work, and returns a line for the journal.

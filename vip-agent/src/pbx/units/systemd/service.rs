@@ -92,7 +92,7 @@ impl UnitKind for Service {
         if ends.crashes + ends.exits == ends_before {
             return result;
         }
-        Err(Error::Unhealthy { what: ends.why.clone() })
+        Err(Error::unhealthy(&ends.why))
     }
 
     /// systemd applies the service's own `TimeoutStopSec=`, and the core kills the service after the unit's timeout.

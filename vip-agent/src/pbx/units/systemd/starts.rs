@@ -77,7 +77,7 @@ impl Service {
         let role_known = mandates.wait_for(|mandate| mandate.starts != Starts::Unknown);
         drop(tokio::time::timeout(ROLE_KNOWN_WITHIN, role_known).await);
         if let Some(why) = unit.cluster.mandate().refuses_start(&unit.name, requester) {
-            return Err(Error::Unhealthy { what: why.to_owned() });
+            return Err(Error::unhealthy(why));
         }
         unit.binds.prepare(&unit.name).await?;
         let may_upgrade = requester == Requester::ByName;
@@ -93,10 +93,9 @@ impl Service {
             return Ok(());
         }
         let permit = &self.systemd.permit;
-        permit.set(|| self.may_have_permit()).map_err(|source| Error::Io {
-            doing: format!("creating {}", permit.file().display()),
-            source,
-        })
+        permit
+            .set(|| self.may_have_permit())
+            .map_err(Error::io(format!("creating {}", permit.file().display())))
     }
 
     fn may_have_permit(&self) -> bool {

@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_config::{Unit, UnitControl};
 use parking_lot::Mutex;
@@ -14,10 +15,11 @@ use super::machine::{FILE, Machine, SERVICES};
 use super::world::GRACE_MS;
 use crate::error::Error;
 use crate::pbx::software::{MISSING, Surveyed};
+use crate::pbx::units::compose::Compose;
 use crate::pbx::units::compose::driver::Driver;
 use crate::pbx::units::compose::engine::Engine;
 use crate::pbx::units::compose::host::Host as _;
-use crate::pbx::units::compose::{Compose, Mode};
+use crate::pbx::units::kind::UnitKind as _;
 use crate::pbx::units::{Binds, ClusterView, UnitContext};
 
 /// A running agent. Dropping it simulates a crash.
@@ -55,7 +57,7 @@ impl Agent {
             additional_vips: Vec::new(),
             vip_command_attempts: 0,
             units: vec![unit.clone()],
-            grace: std::time::Duration::from_millis(GRACE_MS),
+            grace: Duration::from_millis(GRACE_MS),
         };
         let mut this = Self {
             core: Core::new(policy, machine.now()),
@@ -155,9 +157,7 @@ async fn perform(compose: &Compose, machine: &Machine, verb: Verb) -> Outcome {
     let text = |done: Result<(), Error>| done.map_err(|error| error.sentence());
     let started = |done| text(done).map_or_else(Outcome::StartFailed, |()| Outcome::Started);
     let freeze = |cgroups: Option<Vec<PathBuf>>| {
-        let cgroups = cgroups.ok_or(Error::Unhealthy {
-            what: "nothing runs".into(),
-        })?;
+        let cgroups = cgroups.ok_or(Error::unhealthy("nothing runs"))?;
         machine.change(
             |id| cgroups.contains(&id.into()),
             |container| container.is_frozen = true,
@@ -178,10 +178,11 @@ async fn perform(compose: &Compose, machine: &Machine, verb: Verb) -> Outcome {
     };
     let seen = match verb {
         Verb::Start => return started(compose.start().await),
-        Verb::RestartService(id) => return started(compose.restart_service(id, Mode::Restart).await),
-        Verb::RestartServiceGracefully(id) => return started(compose.restart_service(id, Mode::GracefulRestart).await),
-        Verb::Stop => return Outcome::Stopped(text(compose.stop().await)),
-        Verb::Abort => return Outcome::Stopped(text(compose.kill().await.and(compose.stop().await))),
+        Verb::RestartService(_) | Verb::RestartServiceGracefully(_) => {
+            return started(compose.restart_part(verb).await);
+        }
+        Verb::Stop => return Outcome::Stopped(text(compose.stop(Duration::ZERO).await)),
+        Verb::Abort => return Outcome::Stopped(text(compose.kill().await.and(compose.stop(Duration::ZERO).await))),
         Verb::Kill => return Outcome::Killed(text(compose.kill().await)),
         Verb::Freeze => return Outcome::Freezer(text(compose.freeze(freeze).await)),
         Verb::Thaw => {

@@ -71,6 +71,15 @@ impl World {
         task.await.unwrap()
     }
 
+    /// Plays these steps of a release's script to their end. Returns true if they have succeeded.
+    async fn run_script(&mut self, release: &str, steps: &'static [Step]) -> bool {
+        let script = tokio::spawn(self.vendor(release).play(steps));
+        let outcome = self.finish(script).await;
+        outcome
+            .inspect_err(|refusal| println!("the script has failed: {refusal:?}"))
+            .is_ok()
+    }
+
     fn set_faults(&self, faults: Faults) {
         self.nodes
             .iter()
@@ -94,7 +103,7 @@ impl World {
         })
         .await;
         if random.random() {
-            self.nodes[node].machine.docker.state().paused_until = self.now() + 4000;
+            self.docker(node).state().paused_until = self.now() + 4000;
             self.agent(node).is_stalled.send_replace(true);
         }
         if disruption == Disruption::Failover {
@@ -115,9 +124,7 @@ impl World {
             .unwrap();
         self.pass(6000).await;
         if self.recorded("upgrade/pbx").is_some() {
-            self.finish(tokio::spawn(self.vendor("").play(&[Step::Stop])))
-                .await
-                .unwrap();
+            assert!(self.run_script("", &[Step::Stop]).await);
             self.pass(6000).await;
             let version = self.data.lock().version.replace(HALF_CONVERTED, "1");
             self.data.lock().version.clone_from(&version);
@@ -147,10 +154,7 @@ async fn play(seed: u64, (script, step, disruption, faults): Case) {
     let (mut world, random) = (World::serving(seed).await, &mut StdRng::seed_from_u64(seed));
     world.nodes[1].is_full = disruption != Disruption::Failover && random.random_ratio(1, 3);
     world.set_faults(faults);
-    let is_going_on = world
-        .finish(tokio::spawn(world.vendor("2").play(&script[..step])))
-        .await
-        .is_ok();
+    let is_going_on = world.run_script("2", &script[..step]).await;
     let rest = tokio::spawn(world.vendor("2").play(if is_going_on { &script[step..] } else { &[] }));
     world.pass(random.random_range(0..1500)).await;
     world.inject(disruption, random).await;
@@ -171,9 +175,8 @@ async fn play(seed: u64, (script, step, disruption, faults): Case) {
     world.pass(11_000).await;
     let standby = 1 - world.active;
     if !world.agent(standby).could_take_over() {
-        world.nodes[standby]
-            .machine
-            .docker
+        world
+            .docker(standby)
             .state()
             .images
             .iter_mut()
@@ -223,16 +226,12 @@ fn the_vendors_scripts_survive_a_mishap_at_every_step() {
 async fn upgrades_leave_the_previous_copy_and_an_old_file_is_reported() {
     let mut world = World::serving(0).await;
     for release in ["2", "3", "4", "5"] {
-        world
-            .finish(tokio::spawn(world.vendor(release).play(UPGRADE)))
-            .await
-            .unwrap();
+        assert!(world.run_script(release, UPGRADE).await);
         world.pass(11_000).await;
         assert!(world.serves() && !world.has_seen_fault);
         // The site's own container keeps the first copy.
-        let _ = world.nodes[1]
-            .machine
-            .docker
+        let _ = world
+            .docker(1)
             .state()
             .create("site", serde_json::json!({"Image": "pbx:22"}));
     }
@@ -240,9 +239,8 @@ async fn upgrades_leave_the_previous_copy_and_an_old_file_is_reported() {
     world.pass(40_000).await;
     let images = |node: usize| {
         Vec::from_iter(
-            world.nodes[node]
-                .machine
-                .docker
+            world
+                .docker(node)
                 .state()
                 .images
                 .iter()
@@ -280,7 +278,7 @@ async fn upgrades_leave_the_previous_copy_and_an_old_file_is_reported() {
 #[tokio::test]
 async fn a_stop_outlasts_a_slow_engine_and_a_standby_runs_nothing() {
     let mut world = World::serving(0).await;
-    let [active, standby] = [0, 1].map(|node| world.nodes[node].machine.docker.clone());
+    let [active, standby] = [0, 1].map(|node| world.docker(node).clone());
     let paused_until = world.now() + 12_000;
     let stop = async move {
         active
@@ -301,7 +299,7 @@ async fn a_container_that_ignores_its_stop_signal_gets_its_grace_period_within_t
     // The unit's stop timeout is 30 s. The database stops last, so it could take all the time that is left.
     for (stop_grace_period_s, killed_after_s) in [(None, 10), (Some(3), 3), (Some(20), 20), (Some(3600), 25)] {
         let mut world = World::serving(0).await;
-        let docker = world.nodes[0].machine.docker.clone();
+        let docker = world.docker(0).clone();
         {
             let mut state = docker.state();
             let database = state.container("database").unwrap();

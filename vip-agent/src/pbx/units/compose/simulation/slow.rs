@@ -43,7 +43,7 @@ enum Occasion {
 impl World {
     fn pause_engine(&self, slowness: Slowness, ms: u64) {
         println!("{} n{}: {slowness:?} is slow, by {ms} ms", self.now(), self.active);
-        let mut state = self.nodes[self.active].machine.docker.state();
+        let mut state = self.docker(self.active).state();
         state.has_containerd_store = slowness == Slowness::ContainerdStore;
         match slowness {
             Slowness::ContainerdStore | Slowness::Containerd => state.containerd_paused_until = self.now() + ms,
@@ -62,7 +62,7 @@ impl World {
     }
 
     fn crash(&self, service: &str) {
-        let mut state = self.nodes[self.active].machine.docker.state();
+        let mut state = self.docker(self.active).state();
         state.container(service).unwrap().has_processes = false;
     }
 
@@ -91,10 +91,7 @@ async fn play(seed: u64, (occasion, slowness): (Occasion, Slowness)) {
     let random = &mut StdRng::seed_from_u64(seed);
     match occasion {
         Occasion::Script(script, step) => {
-            world
-                .finish(tokio::spawn(world.vendor("2").play(&script[..step])))
-                .await
-                .unwrap();
+            assert!(world.run_script("2", &script[..step]).await);
             let rest = tokio::spawn(world.vendor("2").play(&script[step..]));
             world.pass(random.random_range(0..1200)).await;
             world.slow_down(slowness, random);
@@ -167,7 +164,7 @@ fn a_slow_engine_only_delays_stops_and_starts() {
 async fn a_stop_under_way_outlasts_an_engine_that_counts_as_hung() {
     for slowness in PAUSES {
         let mut world = World::serving(0).await;
-        let docker = world.nodes[0].machine.docker.clone();
+        let docker = world.docker(0).clone();
         let stop = tokio::spawn(async move { docker.stop("calls", 10_000).await });
         // This sends the signal, and no time passes.
         tokio::task::yield_now().await;
@@ -202,7 +199,7 @@ async fn a_hung_engine_fails_the_node_after_a_crash_and_during_a_start() {
 async fn a_slow_list_delays_neither_a_graceful_stop_nor_a_kill_for_long() {
     for is_graceful in [true, false] {
         let mut world = World::serving(0).await;
-        let docker = world.nodes[0].machine.docker.clone();
+        let docker = world.docker(0).clone();
         world.pause_engine(Slowness::Lists, PAUSE_MS_MAX);
         if is_graceful {
             world.stop_pbx();

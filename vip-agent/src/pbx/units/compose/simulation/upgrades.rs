@@ -18,14 +18,8 @@ impl World {
     }
 
     fn is_idle(&self) -> bool {
-        let state = self.nodes[self.active].machine.docker.state();
+        let state = self.docker(self.active).state();
         state.containers.iter().all(|container| !container.has_processes)
-    }
-
-    async fn run_script(&mut self, release: &str, steps: &'static [Step]) -> bool {
-        self.finish(tokio::spawn(self.vendor(release).play(steps)))
-            .await
-            .is_ok()
     }
 }
 
@@ -43,7 +37,7 @@ fn an_upgrade_of_a_stopped_pbx_is_recorded_and_leaves_it_stopped() {
         assert!(world.is_idle());
         // A conversion whose events may have been missed is left to the operator, as with a PBX that runs.
         if world.recorded("upgrade/pbx").is_some() {
-            assert!(world.nodes[world.active].machine.docker.state().has_ended_streams);
+            assert!(world.docker(world.active).state().has_ended_streams);
             world.start_pbx();
             world.operate().await;
             return;
@@ -104,7 +98,7 @@ async fn an_image_that_docker_describes_as_empty_counts_as_missing_and_hides_no_
     world.nodes[1].gets_no_images = true;
     assert!(world.run_script("2", UPGRADE).await);
     {
-        let mut standby = world.nodes[1].machine.docker.state();
+        let mut standby = world.docker(1).state();
         standby.load("pbx:22", "2", true);
         standby.images.last_mut().unwrap().is_described_as_empty = true;
     }

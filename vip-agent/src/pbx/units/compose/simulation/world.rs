@@ -111,6 +111,10 @@ impl World {
         self.nodes[node].agent.as_ref().unwrap()
     }
 
+    pub(super) fn docker(&self, node: usize) -> &Arc<Docker> {
+        &self.nodes[node].machine.docker
+    }
+
     pub(super) fn vendor(&self, release: &str) -> Vendor {
         Vendor {
             node: self.active,
@@ -168,7 +172,7 @@ impl World {
 
     /// Returns true if the active node runs every service, and with the data's version.
     pub(super) fn serves(&self) -> bool {
-        let mut state = self.nodes[self.active].machine.docker.state();
+        let mut state = self.docker(self.active).state();
         let data = self.data.lock();
         SERVICES.iter().all(|name| {
             state.container(name).is_ok_and(|container| {
@@ -181,7 +185,7 @@ impl World {
 
     /// Returns true if this service has processes on the active node.
     pub(super) fn runs(&self, service: &str) -> bool {
-        let mut state = self.nodes[self.active].machine.docker.state();
+        let mut state = self.docker(self.active).state();
         state.container(service).is_ok_and(|container| container.has_processes)
     }
 
@@ -276,7 +280,7 @@ impl World {
             }
             .digest()
         };
-        let [mut own, peer] = [number, 1 - number].map(|node| self.nodes[node].machine.docker.state());
+        let [mut own, peer] = [number, 1 - number].map(|node| self.docker(node).state());
         for lacking in self
             .agent(number)
             .surveyed
