@@ -245,7 +245,7 @@ impl Command {
             Self::Config(config) => matches!(config, Config::Update(_) | Config::Timers(_)),
             Self::Backup(backup) => matches!(backup, Backup::Setup(_) | Backup::Restore(_)),
             Self::Drill(drill) => drill.all,
-            Self::Pbx(pbx) => matches!(pbx, operate::Pbx::RestartWhen { name: None, .. }),
+            Self::Pbx(pbx) => matches!(pbx, operate::Pbx::Restart { name: None, .. }),
             Self::Procedure(command) => !command.is_unattended(),
             _ => false,
         }

@@ -18,7 +18,9 @@ use holdfast_config::{Config, Node, defaults, version};
 use holdfast_health::status::procedures::user_agent;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::operator_client::OperatorClient;
-use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest, OrderAnswer, OrderRequest, SwitchoverRequest};
+use holdfast_proto::control::{
+    Classes, ClusterStatus, ClusterStatusRequest, ListClassesRequest, OrderAnswer, OrderRequest, SwitchoverRequest,
+};
 use holdfast_proto::route::Route;
 use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
@@ -41,7 +43,6 @@ const SWITCHOVER_STEP_WITHIN: Duration = Duration::from_secs(1200);
 pub struct Daemon {
     socket: PathBuf,
     channel: Channel,
-    client: ControlClient<Channel>,
 }
 
 impl Daemon {
@@ -70,15 +71,11 @@ impl Daemon {
                 });
             }
         };
-        Ok(Self {
-            socket,
-            client: ControlClient::new(channel.clone()),
-            channel,
-        })
+        Ok(Self { socket, channel })
     }
 
     pub fn client(&self) -> ControlClient<Channel> {
-        self.client.clone()
+        ControlClient::new(self.channel())
     }
 
     /// Returns the connection, for clients of the daemon's other gRPC services.
@@ -97,6 +94,12 @@ impl Daemon {
             version::check(&status.name, &status.version)?;
         }
         Ok(cluster)
+    }
+
+    /// Returns which directories have which class, such as `recordings`.
+    pub async fn classes(&self, limit: Duration) -> Result<Classes> {
+        self.answer(limit, self.client().list_classes(ListClassesRequest {}))
+            .await
     }
 
     /// Stores an operator's orders, such as a stop or a drain, on a quorum. It then waits a moment for them to take
@@ -136,30 +139,28 @@ impl Daemon {
         limit: Duration,
         call: impl Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T> {
-        match tokio::time::timeout(limit, call).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(self.convert_status(&status)),
-            Err(_) => Err(Error::Silent {
-                socket: self.socket.clone(),
-                after: limit,
-            }),
-        }
+        self.within(limit, call).await.map(tonic::Response::into_inner)
     }
 
     /// Awaits the next event of a stream, for at most `limit`. The end of the stream is an error, because the caller
     /// stops reading at the last event.
     pub async fn next<T>(&self, limit: Duration, events: &mut Streaming<T>) -> Result<T> {
-        match tokio::time::timeout(limit, events.message()).await {
-            Ok(Ok(Some(event))) => Ok(event),
-            Ok(Ok(None)) => Err(Error::CutShort {
-                socket: self.socket.clone(),
-            }),
-            Ok(Err(status)) => Err(self.convert_status(&status)),
-            Err(_) => Err(Error::Silent {
-                socket: self.socket.clone(),
-                after: limit,
-            }),
-        }
+        let event = self.within(limit, events.message()).await?;
+        event.ok_or_else(|| Error::CutShort {
+            socket: self.socket.clone(),
+        })
+    }
+
+    async fn within<T>(
+        &self,
+        limit: Duration,
+        call: impl Future<Output = std::result::Result<T, tonic::Status>>,
+    ) -> Result<T> {
+        let answer = tokio::time::timeout(limit, call).await.map_err(|_| Error::Silent {
+            socket: self.socket.clone(),
+            after: limit,
+        })?;
+        answer.map_err(|status| self.convert_status(&status))
     }
 
     fn convert_status(&self, status: &tonic::Status) -> Error {
@@ -179,6 +180,11 @@ impl Daemon {
             },
         }
     }
+}
+
+/// Asks the daemon at this socket for the status of the whole cluster.
+pub async fn status(socket: &Path) -> Result<ClusterStatus> {
+    Daemon::connect(socket.to_owned()).await?.cluster().await
 }
 
 /// The command of the procedure that this process is running. A process runs one at a time.
@@ -213,7 +219,8 @@ pub fn route(config: &Config, peer: &Node) -> anyhow::Result<Route> {
 
 /// Explains why the connection to the socket has failed, and what the operator can do.
 fn no_daemon(socket: PathBuf, error: &tonic::transport::Error) -> Error {
-    let cause = io_cause(error);
+    let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+    let cause = causes.find_map(|cause| cause.downcast_ref::<io::Error>());
     let (why, advice) = match cause.map(io::Error::kind) {
         _ if crate::server::left::state(defaults::CONFIG_FILE.as_ref()).is_some() => (
             "this server has left its cluster".to_owned(),
@@ -250,17 +257,6 @@ fn no_daemon(socket: PathBuf, error: &tonic::transport::Error) -> Error {
 /// Returns true if this server has a configuration. One that this user may not see counts as present.
 fn is_set_up() -> bool {
     Path::new(defaults::CONFIG_FILE).try_exists().unwrap_or(true)
-}
-
-fn io_cause(error: &tonic::transport::Error) -> Option<&io::Error> {
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        if let Some(io) = error.downcast_ref() {
-            return Some(io);
-        }
-        cause = error.source();
-    }
-    None
 }
 
 /// Runs async requests to the daemons from synchronous code, on a runtime of their own.

@@ -3,7 +3,6 @@
 //! does not interpret them.
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +10,8 @@ use holdfast_monitoring::panics::restarting;
 use holdfast_proto::connections::connections_client::ConnectionsClient;
 use holdfast_proto::connections::connections_server::Connections;
 use holdfast_proto::connections::{ConnectionList, InheritRequest, Published, WatchRequest};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
@@ -40,8 +38,7 @@ impl ConnectionsService {
             own: watch::Sender::new(None),
             inherited: Arc::default(),
         };
-        let others = local.config.cluster.nodes.iter();
-        for peer in others.filter(|peer| peer.name != local.node().name) {
+        for peer in local.others() {
             let (service, peers, name) = (service.clone(), peers.clone(), peer.name.clone());
             tokio::spawn(restarting(move || service.clone().follow(peers.clone(), name.clone())));
         }
@@ -64,13 +61,9 @@ impl ConnectionsService {
         let mut client = ConnectionsClient::new(peers.client.channel(name)?);
         let mut lists = client.watch(WatchRequest {}).await?.into_inner();
         while let Some(list) = lists.message().await? {
-            self.inherited().insert(name.to_owned(), list);
+            self.inherited.lock().insert(name.to_owned(), list);
         }
         Ok(())
-    }
-
-    fn inherited(&self) -> MutexGuard<'_, BTreeMap<String, ConnectionList>> {
-        self.inherited.lock()
     }
 }
 
@@ -85,7 +78,7 @@ fn require_local<T>(request: &Request<T>) -> Result<(), Status> {
 
 #[tonic::async_trait]
 impl Connections for ConnectionsService {
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<ConnectionList, Status>> + Send>>;
+    type WatchStream = ReceiverStream<Result<ConnectionList, Status>>;
 
     async fn publish(&self, request: Request<ConnectionList>) -> Result<Response<Published>, Status> {
         require_local(&request)?;
@@ -96,7 +89,7 @@ impl Connections for ConnectionsService {
 
     async fn inherit(&self, request: Request<InheritRequest>) -> Result<Response<ConnectionList>, Status> {
         require_local(&request)?;
-        let lists = self.inherited();
+        let lists = self.inherited.lock();
         let endpoints = lists.values().flat_map(|list| list.endpoints.clone()).collect();
         Ok(Response::new(ConnectionList { endpoints }))
     }
@@ -116,6 +109,6 @@ impl Connections for ConnectionsService {
                 }
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+        Ok(Response::new(ReceiverStream::new(stream)))
     }
 }

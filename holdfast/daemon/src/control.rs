@@ -30,18 +30,13 @@ type Events<T> = ReceiverStream<Result<T, Status>>;
 impl ControlService {
     /// Returns a client for the active node, or `None` if this node is the active one.
     fn client_for_active_peer(&self) -> Result<Option<ControlClient<tonic::transport::Channel>>, Status> {
-        let active = self
-            .local
-            .active()
-            .ok_or_else(|| Status::unavailable("no node is active; `holdfast status` shows why"))?;
+        let active = self.local.active();
+        let active = active.ok_or_else(|| Status::unavailable("no node is active; `holdfast status` shows why"))?;
         if active == self.local.node().name {
             return Ok(None);
         }
-        let channel = self
-            .peers
-            .client
-            .channel(&active)
-            .map_err(|why| why.forwarded_to(&active))?;
+        let channel = self.peers.client.channel(&active);
+        let channel = channel.map_err(|why| why.forwarded_to(&active))?;
         Ok(Some(ControlClient::new(channel)))
     }
 }

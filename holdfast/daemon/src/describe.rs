@@ -1,8 +1,22 @@
 //! The parts of the status that need no replica, which a node also reports during its resync.
 
-use holdfast_config::{Config, summary};
+use holdfast_config::{Config, Node, summary};
 use holdfast_health::status::leadership;
-use holdfast_proto::control::{ClusterStatus, PeerView};
+use holdfast_proto::control::{ClusterStatus, NodeStatus, PeerView};
+
+/// Describes a node that has never answered.
+pub(crate) fn unheard(id: u64, node: &Node) -> PeerView {
+    PeerView {
+        status: Some(NodeStatus {
+            name: node.name.clone(),
+            id,
+            ..NodeStatus::default()
+        }),
+        address: node.address.to_string(),
+        removed: node.removed,
+        ..PeerView::default()
+    }
+}
 
 pub(crate) fn cluster_status(config: &Config, nodes: Vec<PeerView>) -> ClusterStatus {
     let active = leadership::active(&nodes);

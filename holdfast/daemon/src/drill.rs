@@ -70,13 +70,8 @@ impl Drill for DrillService {
             // The request names the active node, so that a node that is no longer active refuses it instead of
             // forwarding it again.
             request.active.clone_from(&active);
-            let answer = self
-                .peers
-                .client
-                .call(&active, ANSWER_WITHIN, |to| async {
-                    DrillClient::new(to).run(request).await
-                })
-                .await;
+            let request = |to| async { DrillClient::new(to).run(request).await };
+            let answer = self.peers.client.call(&active, ANSWER_WITHIN, request).await;
             let answer = answer.map_err(|why| match why {
                 PeerError::Unsupported => refusal(format!("{active} is being resynced")),
                 why => why.forwarded_to(&active),
@@ -111,13 +106,10 @@ async fn conduct(service: DrillService, dry_run: bool, events: Events) {
         monitor,
     } = service;
     if local.view().findings.contains(Finding::LeftAlone) {
-        let why = format!(
-            "{}, so a drill would prove nothing. Start the PBX first",
-            Finding::LeftAlone.clause()
-        );
-        let _ = events
-            .send(Err(refusal(format!("{} is active, but {why}", local.node().name))))
-            .await;
+        let node = &local.node().name;
+        let clause = Finding::LeftAlone.clause();
+        let why = format!("{node} is active, but {clause}, so a drill would prove nothing. Start the PBX first");
+        let _ = events.send(Err(refusal(why))).await;
         return;
     }
     let mut drill = Run {

@@ -2,7 +2,8 @@
 //! membership changes, and the scrub's state file.
 
 use crate::check::fuzzing::compare;
-use crate::repair::fuzzing::{record, requests};
+use crate::repair::fuzzing::requests;
+pub use crate::repair::fuzzing::scrub_record;
 use crate::resync::fuzzing::blocks;
 use holdfast_cluster::node::live::{member, node};
 use holdfast_config::Node;
@@ -37,10 +38,6 @@ fn members(data: &[u8]) {
         assert!(taken.nodes.iter().map(|node| &node.name).eq(["n1", "n2", "n3"]));
         taken.nodes.iter().map(node).for_each(drop);
     }
-}
-
-pub fn scrub_record(data: &[u8]) {
-    record(data);
 }
 
 pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {

@@ -221,12 +221,12 @@ fn stop_listener(stop: &mut Option<Stop>) -> anyhow::Result<Stop> {
 }
 
 async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica, stop: &Stop) -> anyhow::Result<Ended> {
-    let (parts, repairer) = wiring::create(local.clone(), monitor)?;
+    let parts = wiring::create(local.clone(), monitor)?;
     let replacements = wiring::replacements(&parts);
-    let (socket, port) = wiring::routes(&parts, &repairer, &replacements);
+    let (socket, port) = wiring::routes(&parts, &replacements);
     snapshot::remove_leftovers(local).await;
     let servers = listen::start(&local.live, &parts.monitor, &parts.peers.client, socket, port).await?;
-    let tasks = wiring::Tasks::start(&parts, &repairer, &replacements, &replica.reach);
+    let tasks = wiring::Tasks::start(&parts, &replacements, &replica.reach);
     notify::ready(&local.config.timers);
     let mut watchdog = tokio::time::interval(std::time::Duration::from_secs(1));
     let mut offers = resync::Watch::default();

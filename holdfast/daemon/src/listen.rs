@@ -56,13 +56,8 @@ impl Servers {
 /// Starts the tasks that run both while the node serves and during its resync. The tasks end with the runtime.
 fn start_common_tasks(live: &Arc<Live>, monitor: &Arc<Monitor>, client: &Arc<Client>) {
     let current = live.current();
-    for peer in current
-        .config
-        .cluster
-        .nodes
-        .iter()
-        .filter(|node| *node != current.own())
-    {
+    let nodes = &current.config.cluster.nodes;
+    for peer in nodes.iter().filter(|node| *node != current.own()) {
         let (monitor, client, name) = (monitor.clone(), client.clone(), peer.name.clone());
         tokio::spawn(restarting(move || {
             service::pull(monitor.clone(), client.clone(), name.clone())

@@ -77,10 +77,7 @@ impl LocalFilesService {
     /// Scans the directories that are due, or all of them, and updates the problem.
     fn scan(&self, is_forced: bool) -> io::Result<()> {
         let (current, mut all) = (self.local.live.current(), self.watched.lock());
-        let (config, is_active) = (
-            current.edited.as_ref().unwrap_or(&current.config),
-            self.local.is_active(),
-        );
+        let (config, is_active) = (current.file(), self.local.is_active());
         let mut paths = binds(config.own_units());
         // Skip symbolic links. Unlike most calls, `readlink` does not block on a mount that hangs.
         paths.retain(|path| is_watched(config, path) && path.read_link().is_err());

@@ -65,6 +65,13 @@ impl Mounts {
         self.state.lock()
     }
 
+    /// Returns the kind of the current mount, if that is alive.
+    pub(crate) fn live_kind(&self) -> Option<MountKind> {
+        let state = self.state();
+        let (kind, mount) = state.mount.as_ref()?;
+        mount.is_alive().then_some(*kind)
+    }
+
     /// Aborts and detaches the current mount, if there is one.
     pub(crate) async fn end_mount(&self) {
         // End the work on recordings first, because it belongs to this mount.
@@ -132,7 +139,7 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
                 }
             }
             // Another program has unmounted, aborted or covered the mount, so the node must give up the role.
-            Role::Active { term } | Role::HandOver { term } if !is_mounted(&mounts, active) => {
+            Role::Active { term } | Role::HandOver { term } if mounts.live_kind() != Some(active) => {
                 mounts.local.handle.mount_ended(term);
             }
             Role::Active { .. } | Role::Suspended { .. } | Role::HandOver { .. } => {}
@@ -141,7 +148,7 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
                 let since_ms = *lost_since_ms.get_or_insert_with(boottime_ms);
                 // Abort the mount before waiting for the PBX to die. That releases the processes that are blocked on
                 // it.
-                if has_active_mount(&mounts) {
+                if matches!(mounts.live_kind(), Some(MountKind::Active(_))) {
                     mounts.end_mount().await;
                 }
                 // The wait is limited, because an agent that is not running never reports. By now the PBX has lost its
@@ -234,25 +241,10 @@ fn is_fenced(mounts: &Mounts, term: u64) -> bool {
     state.report.as_ref().is_some_and(|report| report.released_term >= term)
 }
 
-/// Returns true if a read-write mount of any role epoch is alive.
-fn has_active_mount(mounts: &Mounts) -> bool {
-    let state = mounts.state();
-    matches!(&state.mount, Some((MountKind::Active(_), mount)) if mount.is_alive())
-}
-
-/// Returns true if a mount of exactly this kind is alive.
-fn is_mounted(mounts: &Mounts, kind: MountKind) -> bool {
-    mounts
-        .state()
-        .mount
-        .as_ref()
-        .is_some_and(|(mounted_kind, mount)| *mounted_kind == kind && mount.is_alive())
-}
-
 /// Replaces the current mount with one of this kind, unless that is mounted already. Returns false if mounting failed,
 /// in which case the status reports the reason.
 async fn ensure_mounted(mounts: &Arc<Mounts>, kind: MountKind) -> bool {
-    if is_mounted(mounts, kind) {
+    if mounts.live_kind() == Some(kind) {
         return true;
     }
     let owned_mounts = mounts.clone();
@@ -328,15 +320,12 @@ fn mount(local: &Arc<LocalNode>, kind: MountKind) -> Result<Mounted, MountError>
         }
         MountKind::Standby => {
             let weak_local = Arc::downgrade(local);
-            Mounted::standby(
-                path,
-                &local.config.store.path,
-                Arc::new(move || {
-                    weak_local
-                        .upgrade()
-                        .map_or_else(String::new, |local| standby_notice(&local))
-                }),
-            )
+            let notice = move || {
+                weak_local
+                    .upgrade()
+                    .map_or_else(String::new, |local| standby_notice(&local))
+            };
+            Mounted::standby(path, &local.config.store.path, Arc::new(notice))
         }
     }
 }

@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 
 use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::orders::Register;
-use holdfast_cluster::node::peers::{Peers, calling_peer_id};
+use holdfast_cluster::node::peers::{Peers, calling_peer_id, refuse_peer};
 
 #[derive(Clone)]
 pub(crate) struct OperatorService {
@@ -27,11 +27,7 @@ pub(crate) struct OperatorService {
 #[tonic::async_trait]
 impl Operator for OperatorService {
     async fn give(&self, request: Request<OrderRequest>) -> Result<Response<OrderAnswer>, Status> {
-        if request.peer_certs().is_some() {
-            return Err(Status::permission_denied(
-                "operator commands are accepted only on a node's local socket",
-            ));
-        }
+        refuse_peer(&request)?;
         let (register, request) = (&*self.register, request.into_inner());
         let (set, of_procedure) = (request.set, request.of_procedure);
         let owner = Owner::parse(&request.owner).filter(|_| of_procedure);
@@ -207,14 +203,7 @@ impl OperatorService {
         owner: Option<Owner<'_>>,
     ) -> Result<Orders, Status> {
         let mut changes = Orders::default();
-        let nodes: Vec<&str> = self
-            .local
-            .config
-            .cluster
-            .nodes
-            .iter()
-            .map(|node| node.name.as_str())
-            .collect();
+        let nodes = Vec::from_iter(self.local.config.cluster.nodes.iter().map(|node| node.name.as_str()));
         let mut drains = false;
         for (key, on) in set {
             let mut order = Order { on, ..reserved.clone() };

@@ -32,6 +32,7 @@ use holdfast_proto::recovery::moves_server::MovesServer;
 use holdfast_proto::repair::repair_server::RepairServer;
 use holdfast_proto::setup::host_server::HostServer;
 use holdfast_proto::setup::machine_server::MachineServer;
+use holdfast_proto::software::software_server::SoftwareServer;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::runtime::net::reach::Reach;
 use holdfast_storage::error::StoreError;
@@ -71,11 +72,8 @@ use holdfast_proto::control::waiting_orders_server::WaitingOrdersServer;
 use holdfast_recordings::service::{RecordingsService, RetentionInputs, RetentionService, Sessions};
 
 /// Creates the parts that tasks and services share. They are returned as `Sources`, because the node's status is built
-/// from them. Status does not read the repairer, so that is returned separately.
-pub(crate) fn create(
-    local: Arc<LocalNode>,
-    monitor: Arc<Monitor>,
-) -> Result<(Arc<Sources>, Arc<Repairer>), StoreError> {
+/// from them.
+pub(crate) fn create(local: Arc<LocalNode>, monitor: Arc<Monitor>) -> Result<Arc<Sources>, StoreError> {
     procedures::note_start(&local.config.file, &monitor);
     let peers = Arc::new(Peers::new(local.clone()));
     let register = Arc::new(Register::open(local.clone(), peers.clone()));
@@ -118,7 +116,7 @@ pub(crate) fn create(
         installer: ParticipantService::new(local.clone(), agent.clone(), register.clone(), recordings.clone()),
         offers: Arc::new(Offers::new(local.clone(), peers.clone())),
         changed_files: status::ChangedFiles::new(local.handle.clone()),
-        scrubber: repairer.scrubber.clone(),
+        repairer,
         snapshots: Arc::default(),
         local_files: LocalFilesService::new(local.clone()),
         server: Arc::default(),
@@ -134,12 +132,12 @@ pub(crate) fn create(
         recordings,
         monitor,
     };
-    Ok((Arc::new(parts), repairer))
+    Ok(Arc::new(parts))
 }
 
 /// Returns the gRPC services of the Unix socket and those of the control port, in that order. Local commands and
 /// vip-agent use the socket, and the other nodes use the port.
-pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacements: &Replacements) -> (Routes, Routes) {
+pub(crate) fn routes(parts: &Arc<Sources>, replacements: &Replacements) -> (Routes, Routes) {
     let Sources {
         local, peers, register, ..
     } = &**parts;
@@ -154,7 +152,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
     let both = Routes::new(ControlServer::new(ControlService {
         local: local.clone(),
         peers: peers.clone(),
-        repairer: repairer.clone(),
+        repairer: parts.repairer.clone(),
         status: parts.clone(),
     }))
     .add_service(OperatorServer::new(OperatorService {
@@ -177,17 +175,15 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
     .add_service(HoldsServer::new(RetentionService(RecordingsService(
         parts.recordings.clone(),
     ))))
-    .add_service(software::server(
-        local.clone(),
-        peers.clone(),
-        register.clone(),
-        parts.agent.clone(),
-    ))
+    .add_service(SoftwareServer::new(software::SoftwareService {
+        local: local.clone(),
+        peers: peers.clone(),
+        register: register.clone(),
+        agent: parts.agent.clone(),
+        sending: Arc::default(),
+    }))
     .add_service(DiagnosticsServer::new(DiagnosticsService(local.clone())))
-    .add_service(ConnectionsServer::new(ConnectionsService::start(
-        &parts.local,
-        &parts.peers,
-    )));
+    .add_service(ConnectionsServer::new(ConnectionsService::start(local, peers)));
     let snapshots = Arc::new(snapshot::Context {
         local: local.clone(),
         peers: peers.clone(),
@@ -228,8 +224,8 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
         .add_service(JoiningServer::new(replacements.clone()))
         .add_service(ParticipantServer::new(parts.installer.clone()))
         .add_service(snapshot::barrier_server(&parts.local))
-        .add_service(CopyServer::new(ResyncService::new(repairer.clone())))
-        .add_service(RepairServer::new(RepairService(repairer.clone())));
+        .add_service(CopyServer::new(ResyncService::new(parts.repairer.clone())))
+        .add_service(RepairServer::new(RepairService(parts.repairer.clone())));
     (socket, port)
 }
 
@@ -243,29 +239,23 @@ pub(crate) fn replacements(parts: &Sources) -> Replacements {
 }
 
 /// The background tasks. Dropping this ends them.
+#[derive(Default)]
 pub(crate) struct Tasks {
     running: JoinSet<()>,
 }
 
 impl Tasks {
-    pub(crate) fn start(
-        parts: &Arc<Sources>,
-        repairer: &Arc<Repairer>,
-        replacements: &Replacements,
-        reach: &watch::Sender<Arc<Reach>>,
-    ) -> Self {
-        let mut tasks = Self {
-            running: JoinSet::new(),
-        };
+    pub(crate) fn start(parts: &Arc<Sources>, replacements: &Replacements, reach: &watch::Sender<Arc<Reach>>) -> Self {
+        let mut tasks = Self::default();
         // A panic in one of these two tasks aborts the daemon. All other tasks are started again after a panic.
         tasks.running.spawn(essential(mounts::follow(parts.mounts.clone())));
         tasks.running.spawn(essential(forward_peer_settings(
             parts.local.live.clone(),
             reach.clone(),
         )));
-        tasks.spawn_restarting(repairer, repair::follow);
-        tasks.spawn_restarting(repairer, repair::follow_scrub);
-        tasks.spawn_restarting(repairer, repair::watch_digests);
+        tasks.spawn_restarting(&parts.repairer, repair::follow);
+        tasks.spawn_restarting(&parts.repairer, repair::follow_scrub);
+        tasks.spawn_restarting(&parts.repairer, repair::watch_digests);
         tasks.spawn_restarting(&parts.integrity, integrity::persist_trust);
         tasks.spawn_restarting(&parts.local, last_heard::follow);
         tasks.spawn_restarting(&parts.local, classes::call_records::follow);

@@ -1,11 +1,9 @@
 //! `holdfast export`: each test builds a store without a cluster, and compares the exported tree with what it wrote.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use bytes::Bytes;
 use holdfast_storage::apply::{Applier, Committed, Redo};
@@ -23,6 +21,13 @@ use holdfast_storage::store::checkpoint;
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{BLOCK, Ino, LogIndex, Term, Time};
 
+use super::{at, outcome};
+
+const ROOT: Caller = Caller {
+    uid: 0,
+    gid: 0,
+    umask: 0,
+};
 const TERM: Term = Term(2);
 const NOW: Time = Time {
     secs: 1_700_000_000,
@@ -37,21 +42,8 @@ struct Node {
     entries: Vec<LogEntry>,
 }
 
-fn holdfast(arguments: &[&OsStr]) -> (i32, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_holdfast"))
-        .args(arguments)
-        .output()
-        .unwrap();
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    (
-        output.status.code().expect("an exit code"),
-        text(&output.stdout),
-        text(&output.stderr),
-    )
-}
-
-fn at(path: &Path) -> &OsStr {
-    path.as_os_str()
+fn holdfast(arguments: &[&str]) -> (i32, String, String) {
+    outcome(&super::holdfast(arguments))
 }
 
 impl Node {
@@ -60,11 +52,7 @@ impl Node {
         let store = scratch.path().join("store");
         let out = scratch.path().join("etc");
         let arguments = "init --cluster pbx --node n1=10.0.0.1 --node n2=10.0.0.2 --node n3=10.0.0.3 --store";
-        let arguments: Vec<&OsStr> = arguments
-            .split(' ')
-            .map(OsStr::new)
-            .chain([at(&store), OsStr::new("--out"), at(&out)])
-            .collect();
+        let arguments = Vec::from_iter(arguments.split(' ').chain([at(&store), "--out", at(&out)]));
         let (code, _, complaint) = holdfast(&arguments);
         assert_eq!(code, 0, "{complaint}");
         let config = holdfast_config::load(&out.join("n1/holdfast.toml")).unwrap();
@@ -114,7 +102,7 @@ impl Node {
         }
     }
 
-    fn create(&mut self, parent: Ino, name: &'static str, mode: u32, rdev: u32, target: &'static str) -> Ino {
+    fn create(&mut self, parent: Ino, name: &str, mode: u32, rdev: u32, target: &'static str) -> Ino {
         let caller = Caller {
             uid: 1000,
             gid: 1001,
@@ -122,7 +110,7 @@ impl Node {
         };
         self.do_it(&Op::Create {
             parent,
-            name: name.into(),
+            name: name.to_owned().into(),
             mode,
             rdev,
             target: target.into(),
@@ -138,6 +126,11 @@ impl Node {
             data: bytes.into(),
             clear_setid: false,
         });
+    }
+
+    fn corrupt(&self, file: Ino, offset: u64) {
+        let backing = File::options().write(true).open(self.store.join(data::path(file)));
+        backing.unwrap().write_at(b"X", offset).unwrap();
     }
 
     fn append(&mut self, commit: u64) {
@@ -181,13 +174,7 @@ impl Node {
 
 fn export(scratch: &Path) -> (i32, String, String) {
     let (config, out) = (scratch.join("etc/n1/holdfast.toml"), scratch.join("out"));
-    holdfast(&[
-        OsStr::new("export"),
-        OsStr::new("--config"),
-        at(&config),
-        OsStr::new("--out"),
-        at(&out),
-    ])
+    holdfast(&["export", "--config", at(&config), "--out", at(&out)])
 }
 
 fn times(path: &Path) -> [(i64, i64); 2] {
@@ -220,11 +207,7 @@ fn everything_in_a_store_is_exported() {
         name: "user.note".into(),
         value: Bytes::from_static(b"x\0y"),
         how: SetXattr::Any,
-        caller: Caller {
-            uid: 0,
-            gid: 0,
-            umask: 0,
-        },
+        caller: ROOT,
     });
     let old = SetTime::To(Time {
         secs: 1_234_567_890,
@@ -254,13 +237,7 @@ fn everything_in_a_store_is_exported() {
         node.write(large, number as u64 * 700_000, piece.to_vec());
     }
     for number in 0..1500 {
-        node.create(
-            dir,
-            Box::leak(format!("many-{number}").into_boxed_str()),
-            libc::S_IFREG | 0o600,
-            0,
-            "",
-        );
+        node.create(dir, &format!("many-{number}"), libc::S_IFREG | 0o600, 0, "");
     }
     node.stop();
     let last = node.entries.len();
@@ -336,11 +313,7 @@ fn crashed_node() -> Node {
     node.do_it(&Op::Unlink {
         parent: Ino::ROOT,
         name: "deleted".into(),
-        caller: Caller {
-            uid: 0,
-            gid: 0,
-            umask: 0,
-        },
+        caller: ROOT,
     });
     node.do_it(&Op::Reap { ino: deleted });
     node.append(7);
@@ -391,7 +364,7 @@ fn neither_an_export_nor_a_check_changes_the_store() {
     let (code, _, complaint) = export(node.scratch.path());
     assert_eq!(code, 0, "{complaint}");
     assert!(tree(&node.store) == before, "the export has changed the store");
-    let (code, said, complaint) = holdfast(&["check".as_ref(), "--store".as_ref(), at(&node.store)]);
+    let (code, said, complaint) = holdfast(&["check", "--store", at(&node.store)]);
     assert_eq!(code, 0, "{said}{complaint}");
     assert!(tree(&node.store) == before, "the check has changed the store");
 }
@@ -423,8 +396,7 @@ fn a_name_with_control_characters_is_escaped_in_messages_and_exact_on_disk() {
     let file = node.create(Ino::ROOT, name, libc::S_IFREG | 0o644, 0, "");
     node.write(file, 0, vec![b'a'; BLOCK as usize]);
     node.stop();
-    let backing = File::options().write(true).open(node.store.join(data::path(file)));
-    backing.unwrap().write_at(b"X", 5).unwrap();
+    node.corrupt(file, 5);
     let shown = r"/a\nb\x1b[31m\\\xe2\x80\xae";
 
     let (scratch, (_, _, complaint)) = node.export();
@@ -432,7 +404,7 @@ fn a_name_with_control_characters_is_escaped_in_messages_and_exact_on_disk() {
     assert!(scratch.path().join("out").join(name).is_file());
 
     let store = scratch.path().join("store");
-    let (_, _, complaint) = holdfast(&["check".as_ref(), "--store".as_ref(), at(&store)]);
+    let (_, _, complaint) = holdfast(&["check", "--store", at(&store)]);
     assert!(
         complaint.contains(&format!("({shown}): checksum mismatch")),
         "{complaint:?}"
@@ -447,12 +419,7 @@ fn a_damaged_block_is_reported_and_the_rest_is_exported() {
     node.write(file, 0, vec![b'a'; 3 * BLOCK as usize]);
     node.create(Ino::ROOT, "sound", libc::S_IFREG | 0o644, 0, "");
     node.stop();
-    File::options()
-        .write(true)
-        .open(node.store.join(data::path(file)))
-        .unwrap()
-        .write_at(b"X", BLOCK + 5)
-        .unwrap();
+    node.corrupt(file, BLOCK + 5);
     let (scratch, (code, said, complaint)) = node.export();
     assert_eq!(code, 1);
     assert!(

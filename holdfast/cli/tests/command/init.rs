@@ -148,38 +148,21 @@ fn invalid_arguments_are_refused() {
     refused(&NODES[..4], &["cluster.nodes", "got 2 nodes", "exactly three"]);
     let four = [&NODES[..], &["--node", "n4=10.0.0.134"]].concat();
     refused(&four, &["got 4 nodes", "exactly three"]);
-    let (n1, n2) = ("n1=10.0.0.131", "n2=10.0.0.132");
+    let third = |node: &'static str| [&NODES[..5], &[node]].concat();
+    refused(&third("n2=10.0.0.133"), &["\"n2\"", "different names"]);
+    refused(&third("n3=10.0.0.132"), &["both n2 and n3", "different addresses"]);
+    refused(&third("../n3=10.0.0.133"), &["\"../n3\"", "lower-case"]);
+    refused(&third("ca=10.0.0.133"), &["\"ca\""]);
+    refused(&third("n3"), &["\"n3\"", "NAME=ADDRESS"]);
+    refused(&third("n3=fd00::3"), &["families"]);
+    let with = |option: &'static str, value: &'static str| [&NODES[..], &[option, value]].concat();
     refused(
-        &["--node", n1, "--node", n2, "--node", "n2=10.0.0.133"],
-        &["\"n2\"", "different names"],
-    );
-    refused(
-        &["--node", n1, "--node", n2, "--node", "n3=10.0.0.132"],
-        &["both n2 and n3", "different addresses"],
-    );
-    refused(
-        &["--node", n1, "--node", n2, "--node", "../n3=10.0.0.133"],
-        &["\"../n3\"", "lower-case"],
-    );
-    refused(&["--node", n1, "--node", n2, "--node", "ca=10.0.0.133"], &["\"ca\""]);
-    refused(
-        &["--node", n1, "--node", n2, "--node", "n3"],
-        &["\"n3\"", "NAME=ADDRESS"],
-    );
-    refused(&["--node", n1, "--node", n2, "--node", "n3=fd00::3"], &["families"]);
-    refused(
-        &[&NODES[..], &["--vip", "10.1.0.130/24"]].concat(),
+        &with("--vip", "10.1.0.130/24"),
         &["vip.address", "outside the network of n1"],
     );
-    refused(&[&NODES[..], &["--vip", "10.0.0.130"]].concat(), &["ADDRESS/PREFIX"]);
-    refused(
-        &[&NODES[..], &["--store", "data"]].concat(),
-        &["store.path", "absolute"],
-    );
-    refused(
-        &[&NODES[..], &["--log-mib", "1"]].concat(),
-        &["store.log_mib", "64 to 65536"],
-    );
+    refused(&with("--vip", "10.0.0.130"), &["ADDRESS/PREFIX"]);
+    refused(&with("--store", "data"), &["store.path", "absolute"]);
+    refused(&with("--log-mib", "1"), &["store.log_mib", "64 to 65536"]);
 }
 
 /// Runs `init` with a profile and returns the configuration of n2 and what was printed.
@@ -192,12 +175,9 @@ fn init_profile(out: &Path, nodes: &[&str], more: &[&str]) -> (Config, String) {
 fn sip_probes(config: &Config) -> Vec<String> {
     let probes = config.units.iter().flat_map(|unit| &unit.probes);
     probes
-        .filter_map(|probe| {
-            if let Health::Sip(target) = &probe.health {
-                Some(target.to_string())
-            } else {
-                None
-            }
+        .filter_map(|probe| match &probe.health {
+            Health::Sip(target) => Some(target.to_string()),
+            _ => None,
         })
         .collect()
 }

@@ -150,12 +150,11 @@ fn compose_gets_no_nested_aliases_and_does_not_outlive_the_command() {
     // This Compose keeps a pipe open for as long as it runs.
     let pipe = site.path("pipe");
     rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
-    let script = format!(
+    let docker = format!(
         "#!/bin/sh\n[ $2 = version ] || {{ sleep 20; echo survived; }} >{}\n",
         at(&pipe)
     );
-    fs::write(site.path("docker"), script).unwrap();
-    fs::set_permissions(site.path("docker"), Permissions::from_mode(0o755)).unwrap();
+    script(&site.path("docker"), &docker, 0o755);
     let mut validate = std::process::Command::new(env!("CARGO_BIN_EXE_holdfast"));
     validate.args(["config", "validate", at(&site.config())]);
     validate.env("PATH", format!("{}:/usr/bin:/bin", at(site.directory.path())));

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::client::Daemon;
+use crate::client;
 use crate::client::idle::Interrupts;
 use holdfast_health::status::view::Cluster;
 use holdfast_health::status::words;
@@ -20,7 +20,7 @@ pub async fn calls_at_stake(socket: &Path, interrupts: Interrupts<'_>) -> Option
         return None;
     }
     // Errors are ignored here, because the command itself reports a daemon that does not answer.
-    let status = Daemon::connect(socket.to_owned()).await.ok()?.cluster().await.ok()?;
+    let status = client::status(socket).await.ok()?;
     let cluster = Cluster::of(&status);
     let is_affected = match interrupts {
         Interrupts::Active => true,

@@ -13,10 +13,10 @@ pub mod vip;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::client::Daemon;
 use crate::client::idle::Interrupts;
 use crate::client::outcome::{State, Waiter};
 use crate::client::pbx::{is_working, obstacle_to_start, surveyed_status, wait_until_running, wait_until_stopped};
+use crate::client::{self, Daemon};
 use crate::error::{Error, Result};
 use crate::procedure::upgrade;
 use clap::{Args, Subcommand};
@@ -31,7 +31,7 @@ use crate::commands::idle::WhenIdle;
 use crate::commands::interruption;
 use crate::commands::outcome::WaitForPbx;
 use crate::terminal::output::say;
-use crate::terminal::target::{Target, block_on};
+use crate::terminal::target::{self, Target, block_on};
 
 /// How long a drain waits for a switchover that makes no progress. A node waits up to 30 s between two attempts to hand
 /// the role over.
@@ -47,10 +47,9 @@ pub enum Pbx {
     Start(Target),
     /// Stop and start the PBX, which interrupts all calls, or only one of its units or services
     #[command(
-        name = "restart",
         after_help = "Examples:\n  holdfast pbx restart\n  holdfast pbx restart gateway\n  holdfast pbx restart --when-idle --deadline 8h"
     )]
-    RestartWhen {
+    Restart {
         /// A unit, a compose service, or UNIT/SERVICE [default: all units]
         name: Option<String>,
         #[command(flatten)]
@@ -75,8 +74,6 @@ pub enum Pbx {
         after_help = "Examples:\n  holdfast pbx local\n  holdfast pbx local --copy /usr/share/asterisk/sounds\n  holdfast pbx local --dismiss --node n2"
     )]
     Local(local_files::Local),
-    #[command(skip)]
-    Restart(Target),
 }
 
 #[derive(Subcommand)]
@@ -98,31 +95,22 @@ pub struct Drain {
 }
 
 impl Pbx {
-    pub fn run(self) -> Result<()> {
+    pub fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Accept(accept) => block_on(accept.run()),
-            Self::Sync(sync) => block_on(async { sync.run().await.map_err(|error| failed(&error)) }),
-            Self::Local(local) => block_on(async { local.run().await.map_err(|error| failed(&error)) }),
-            Self::Stop(target) => block_on(stop(&target)),
-            Self::Start(target) => block_on(start(&target)),
-            Self::RestartWhen {
-                name: Some(name),
-                idle,
-                target,
-            } => block_on(restart_part::run(&target, &name, &idle)),
-            Self::RestartWhen {
-                name: None,
-                idle,
-                target,
-            } => block_on(idle.wait(&target, "pbx restart", Interrupts::Active)).and_then(|()| restart(&target)),
-            Self::Restart(target) => restart(&target),
+            Self::Accept(accept) => block_on(accept.run())?,
+            Self::Sync(sync) => target::run(sync.run())?,
+            Self::Local(local) => target::run(local.run())?,
+            Self::Stop(target) => block_on(stop(&target))?,
+            Self::Start(target) => block_on(start(&target))?,
+            Self::Restart { name, idle, target } => match name {
+                Some(name) => block_on(restart_part::run(&target, &name, &idle))?,
+                None => {
+                    block_on(idle.wait(&target, "pbx restart", Interrupts::Active))?;
+                    restart(&target)?;
+                }
+            },
         }
-    }
-}
-
-fn failed(error: &anyhow::Error) -> Error {
-    Error::Failed {
-        why: format!("{error:#}"),
+        Ok(())
     }
 }
 
@@ -185,7 +173,6 @@ pub(crate) fn check_images(status: &ClusterStatus, prefix: &str) -> Result<()> {
 fn restart(target: &Target) -> Result<()> {
     const DONE: &str = "The PBX was restarted and is running.";
     let socket = target.resolve()?;
-    let fetch_status = || block_on(async { Daemon::connect(socket.clone()).await?.cluster().await });
     // Before anything is stopped, check on a fresh status that the PBX can start again.
     let status = block_on(async { surveyed_status(&Daemon::connect(socket.clone()).await?).await })?;
     check_images(&status, "")?;
@@ -196,8 +183,10 @@ fn restart(target: &Target) -> Result<()> {
     // If a compose file names another image, restarting a PBX that was not stopped is an upgrade, which runs as a
     // procedure.
     if !edits.is_empty() && Cluster::of(&status).in_force(Key::Stop).is_none() {
-        versions::upgrade(target, edits).map_err(|error| failed(&error))?;
-        let status = fetch_status()?;
+        versions::upgrade(target, edits).map_err(|error| Error::Failed {
+            why: format!("{error:#}"),
+        })?;
+        let status = block_on(client::status(&socket))?;
         return match Cluster::of(&status) {
             cluster if is_working(&cluster) => say(DONE),
             // Somebody has stopped the PBX meanwhile, and the procedure has reported that.
@@ -231,22 +220,16 @@ impl Maintenance {
 }
 
 impl Drain {
-    /// Waits for an idle PBX if `idle` asks for that, and then drains the node.
+    /// Waits for an idle PBX if `idle` asks for that, and gives the drain order. It then waits for the switchover if the
+    /// node is active, and fails if the node must not be stopped yet.
     pub fn drain_when(self, idle: &WhenIdle, wait: &WaitForPbx) -> Result<()> {
-        let command = format!("node drain {}", self.node);
-        block_on(idle.wait(&self.target, &command, Interrupts::Node(&self.node)))?;
-        self.drain_and_wait(wait)
-    }
-
-    /// Gives the drain order, waits for the switchover if the node is active, and fails if the node must not be stopped
-    /// yet.
-    fn drain_and_wait(self, wait: &WaitForPbx) -> Result<()> {
         let node = &self.node;
+        block_on(idle.wait(&self.target, &format!("node drain {node}"), Interrupts::Node(node)))?;
         let socket = self.target.resolve()?;
         block_on(async {
             // Find the active node before the order too, because the switchover may be over by the time the order is
             // confirmed.
-            let before = Daemon::connect(socket.clone()).await?.cluster().await?;
+            let before = client::status(&socket).await?;
             let (daemon, _) = give(&self.target, &[(Key::Drain(node), true)]).await?;
             if before.active != *node && daemon.cluster().await?.active != *node {
                 return Ok(());
@@ -262,11 +245,8 @@ impl Drain {
         say(&format!(
             "{node} is drained. It keeps replicating, but does not become active until `holdfast node undrain {node}`."
         ))?;
-        block_on(absence::wait_until_dispensable(
-            &socket,
-            node,
-            wait.limit_or(absence::CATCH_UP_WITHIN),
-        ))
+        let limit = wait.limit_or(absence::CATCH_UP_WITHIN);
+        block_on(absence::wait_until_dispensable(&socket, node, limit))
     }
 
     pub fn undrain(self) -> Result<()> {
@@ -276,7 +256,7 @@ impl Drain {
 }
 
 pub fn clear(target: &Target) -> Result<()> {
-    let status = block_on(async { Daemon::connect(target.resolve()?).await?.cluster().await })?;
+    let status = block_on(client::status(&target.resolve()?))?;
     block_on(give(target, &[(Key::Clear, true)]))?;
     // Clearing accepts these problems for good. Name them, because the operator may have run the command for another
     // reason.

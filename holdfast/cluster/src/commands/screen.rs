@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::Observer;
-use crate::client::Daemon;
+use crate::client;
 use crate::client::idle::Interrupts;
 use crate::procedure::unfinished;
 use crate::procedure::{Console, Context};
@@ -103,7 +103,7 @@ pub fn ensure_session_survives(vip: std::net::IpAddr) -> Result<()> {
 /// Returns the configuration file that the running daemon uses. If the daemon does not answer, or is of an older
 /// release that does not name its file, this returns `--config` or the default path.
 pub fn config_file(target: &Target, socket: &Path) -> PathBuf {
-    let status = block_on(async { Daemon::connect(socket.to_owned()).await?.cluster().await }).unwrap_or_default();
+    let status = block_on(client::status(socket)).unwrap_or_default();
     let named = Cluster::of(&status).asked().map(|node| node.status.config_file.clone());
     let named = named.filter(|file| !file.is_empty()).map(PathBuf::from);
     named.or(target.config.clone()).unwrap_or(defaults::CONFIG_FILE.into())

@@ -37,22 +37,15 @@ impl Switchover {
         block_on(async {
             let to = self.node.or(self.to);
             let command = format!("switchover {}", to.as_deref().unwrap_or_default());
-            self.idle
-                .wait(
-                    &self.target,
-                    command.trim_end(),
-                    to.as_deref().map_or(Interrupts::Active, Interrupts::ActiveFor),
-                )
-                .await?;
+            let interrupts = to.as_deref().map_or(Interrupts::Active, Interrupts::ActiveFor);
+            self.idle.wait(&self.target, command.trim_end(), interrupts).await?;
             let request = SwitchoverRequest {
                 to: to.unwrap_or_default(),
                 force: self.force,
             };
             let socket = self.target.resolve()?;
-            let active = Daemon::connect(socket.clone())
-                .await?
-                .switch_over(request, &say)
-                .await?;
+            let daemon = Daemon::connect(socket.clone()).await?;
+            let active = daemon.switch_over(request, &say).await?;
             self.wait.on(&socket, &active).await
         })
     }

@@ -23,12 +23,6 @@ pub struct Integrity {
     saved: Mutex<Trust>,
 }
 
-/// The result of the active node's last comparison, if the replicas differed.
-pub struct Divergence {
-    pub divergent_node: Option<String>,
-    pub since_unix_ms: u64,
-}
-
 impl Integrity {
     pub fn open(local: Arc<LocalNode>) -> Result<Self, StoreError> {
         let (handle, id) = (&local.handle, local.id());
@@ -49,13 +43,6 @@ impl Integrity {
 
     pub fn damage(&self) -> MutexGuard<'_, Damage> {
         self.damage.lock()
-    }
-
-    pub fn divergence(&self) -> Option<Divergence> {
-        self.digests.lock().divergence().map(|found| Divergence {
-            divergent_node: found.divergent.map(|node| self.local.name_of(node.0)),
-            since_unix_ms: found.since_unix_ms,
-        })
     }
 
     /// Changes the trust in memory. `persist_trust` then saves it.

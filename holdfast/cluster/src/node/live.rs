@@ -23,7 +23,7 @@ use holdfast_replicator::runtime::net::tls::Tls;
 use holdfast_replicator::runtime::register_file;
 use holdfast_storage::meta::class::Class;
 use holdfast_system::clock::unix_ms;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt as _;
@@ -156,6 +156,17 @@ impl Current {
         &self.config.cluster.nodes[self.config.this]
     }
 
+    /// Returns the configuration as it was last read from the file, whether or not it is in effect.
+    pub fn file(&self) -> &Config {
+        self.edited.as_ref().unwrap_or(&self.config)
+    }
+
+    /// Returns the other nodes that were not removed, each with its id.
+    pub fn peers(&self) -> impl Iterator<Item = (u64, &Node)> {
+        let nodes = (1..).zip(&self.config.cluster.nodes);
+        nodes.filter(|(_, node)| !node.removed && node.name != self.own().name)
+    }
+
     pub fn node(&self, name: &str) -> Option<&Node> {
         self.config.cluster.nodes.iter().find(|node| node.name == name)
     }
@@ -171,10 +182,8 @@ impl Current {
     }
 
     pub fn reach(&self) -> Reach {
-        let peers = (1..).zip(&self.config.cluster.nodes);
-        let peers = peers.filter(|(_, node)| !node.removed && node.name != self.own().name);
         Reach {
-            places: peers.map(|(id, node)| (id, node.replication())).collect(),
+            places: self.peers().map(|(id, node)| (id, node.replication())).collect(),
             tls: self.tls.clone(),
             rate_limit: None,
         }
@@ -241,7 +250,7 @@ impl Live {
 
     /// Puts the file's VIP and units into effect in a daemon that has started without either.
     pub fn adopt_vip_and_units(&self, file: &Config) -> anyhow::Result<()> {
-        let _one_at_a_time = self.lock_stamp();
+        let _one_at_a_time = self.last_stamp.lock();
         let before = self.current();
         let config = Config {
             vip: file.vip.clone(),
@@ -258,7 +267,7 @@ impl Live {
     /// Puts the file's classes into effect. A mere edit of the file does not do that, because a new class may turn
     /// files into recordings that expire.
     pub fn adopt_classes(&self) -> anyhow::Result<()> {
-        let mut one_at_a_time = self.lock_stamp();
+        let mut one_at_a_time = self.last_stamp.lock();
         self.reload_with_stamp(&mut one_at_a_time);
         let before = self.current();
         let Some(file) = before
@@ -302,10 +311,6 @@ impl Live {
         std::mem::take(&mut self.callers.lock())
     }
 
-    fn lock_stamp(&self) -> MutexGuard<'_, Stamp> {
-        self.last_stamp.lock()
-    }
-
     /// Checks the files for changes periodically, until the runtime ends.
     pub async fn follow(self: Arc<Self>) {
         loop {
@@ -314,7 +319,7 @@ impl Live {
             // A hung disk must not block a thread of the async runtime.
             let check = move || {
                 live.restrict_files();
-                live.reload_if_changed();
+                live.reload_with_stamp(&mut live.last_stamp.lock());
             };
             let _ = tokio::task::spawn_blocking(check).await;
         }
@@ -329,10 +334,6 @@ impl Live {
                 Err(error) => tracing::debug!(file, %error, "cannot close the file to other users"),
             }
         }
-    }
-
-    pub fn reload_if_changed(&self) {
-        self.reload_with_stamp(&mut self.lock_stamp());
     }
 
     fn reload_with_stamp(&self, last_stamp: &mut Stamp) {
@@ -377,7 +378,7 @@ impl Live {
     /// Changes the membership in the file and puts it into effect.
     pub fn change(&self, change: impl FnOnce(&Members) -> Result<Members, MembershipError>) -> anyhow::Result<()> {
         let file = self.current().config.file.clone();
-        let mut one_at_a_time = self.lock_stamp();
+        let mut one_at_a_time = self.last_stamp.lock();
         // The file may have been edited since the last check.
         self.reload_with_stamp(&mut one_at_a_time);
         // A change to an invalid configuration would take effect only when that is fixed, which may be days from now.

@@ -56,11 +56,8 @@ impl LocalNode {
     /// Returns the names of all nodes that were not removed.
     pub fn members(&self) -> Vec<String> {
         let current = self.live.current();
-        let nodes = current.config.cluster.nodes.iter();
-        nodes
-            .filter(|node| !node.removed)
-            .map(|node| node.name.clone())
-            .collect()
+        let members = current.config.cluster.nodes.iter().filter(|node| !node.removed);
+        members.map(|node| node.name.clone()).collect()
     }
 
     /// Returns the names of the nodes that may run the PBX: the members with a priority above 0, or only this node
@@ -69,13 +66,8 @@ impl LocalNode {
         if self.view().alone {
             return vec![self.node().name.clone()];
         }
-        let current = self.live.current();
-        let nodes = current
-            .config
-            .cluster
-            .nodes
-            .iter()
-            .zip(current.config.priorities.of_nodes);
+        let config = &self.live.current().config;
+        let nodes = config.cluster.nodes.iter().zip(config.priorities.of_nodes);
         nodes
             .filter(|(node, priority)| !node.removed && *priority > 0)
             .map(|(node, _)| node.name.clone())
@@ -84,6 +76,11 @@ impl LocalNode {
 
     pub fn node(&self) -> &Node {
         &self.config.cluster.nodes[self.config.this]
+    }
+
+    /// Returns the other two nodes, even if they were removed, with the addresses that they had at the start.
+    pub fn others(&self) -> impl Iterator<Item = &Node> {
+        self.config.cluster.nodes.iter().filter(|node| *node != self.node())
     }
 
     pub fn id(&self) -> NodeId {

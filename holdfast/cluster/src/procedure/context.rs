@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::procedure::files::{Files, Request};
 use anyhow::{Result, anyhow, ensure};
 use holdfast_config::Config;
-use holdfast_proto::control::{Classes, ClusterStatus, ListClassesRequest};
+use holdfast_proto::control::{Classes, ClusterStatus};
 use holdfast_proto::failover::DrillResult;
 use holdfast_system::clock::Stopwatch;
 
@@ -64,13 +64,7 @@ impl Context<'_> {
 
     /// Asks the daemon which directories have which class, such as `recordings`.
     pub fn classes(&self) -> Result<Classes> {
-        block_on(async {
-            let daemon = self.daemon().await?;
-            let mut client = daemon.client();
-            Ok(daemon
-                .answer(ANSWER_WITHIN, client.list_classes(ListClassesRequest {}))
-                .await?)
-        })
+        Ok(block_on(async { self.daemon().await?.classes(ANSWER_WITHIN).await })?)
     }
 
     pub fn say(&self, line: &str) {

@@ -209,15 +209,10 @@ impl<'a> Session<'a> {
                 procedure.command
             ));
             for (number, step) in (1..).zip(&procedure.steps).filter(|(_, step)| step.mark != Mark::Done) {
-                let notes = [
-                    step.interrupts().then_some(" This interrupts calls."),
-                    step.commits.as_ref().map(|_| " This is the point of no return."),
-                ];
-                self.cx.say(&format!(
-                    "{number:>4}. {}.{}",
-                    step.title,
-                    notes.into_iter().flatten().collect::<String>()
-                ));
+                let mut line = format!("{number:>4}. {}.", step.title);
+                line.extend(step.interrupts().then_some(" This interrupts calls."));
+                line.extend(step.commits.as_ref().map(|_| " This is the point of no return."));
+                self.cx.say(&line);
             }
             self.cx.say("Nothing was changed, because this was a dry run.");
             return Ok(Ended::Unchanged);

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use crate::procedure::files::{Files, Request};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use holdfast_health::status::words;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::Console;
@@ -40,10 +40,6 @@ impl Watchdog {
         }
     }
 
-    fn noticed(&self) -> MutexGuard<'_, Option<(Request, SystemTime)>> {
-        self.noticed.lock()
-    }
-
     /// Returns the operator's pending request, and notes that the runner has seen it. `Request::Forget` is left out,
     /// because only the watchdog handles it.
     pub(crate) fn take_request(&self) -> Option<Request> {
@@ -51,7 +47,7 @@ impl Watchdog {
             .files
             .last_request()
             .filter(|(request, _)| *request != Request::Forget);
-        *self.noticed() = request;
+        *self.noticed.lock() = request;
         request.map(|(request, _)| request)
     }
 
@@ -93,7 +89,7 @@ impl Watchdog {
             let unnoticed = self
                 .files
                 .last_request()
-                .filter(|request| Some(*request) != *self.noticed());
+                .filter(|request| Some(*request) != *self.noticed.lock());
             unnoticed_since = unnoticed.map(|_| unnoticed_since.unwrap_or_else(now));
             let unnoticed = unnoticed
                 .zip(unnoticed_since)

@@ -28,6 +28,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 
 /// The agent's last report, and what the daemon itself has found out about this node's ability to run the PBX.
+#[derive(Default)]
 pub(crate) struct AgentState {
     /// The last report, or `None` while the agent is not connected.
     pub(crate) report: Option<AgentReport>,
@@ -65,15 +66,9 @@ pub(crate) struct AgentLink {
 impl AgentLink {
     pub(crate) fn new(local: Arc<LocalNode>, peers: Arc<Peers>, register: Arc<Register>) -> Self {
         let state = Mutex::new(AgentState {
-            report: None,
             disconnected_unix_ms: Some(unix_ms()),
-            active_software: Vec::new(),
             is_mountable: true,
-            is_restoring: false,
-            accounts: Vec::new(),
-            differences: Vec::new(),
-            server_problem: None,
-            image_failure: None,
+            ..AgentState::default()
         });
         Self {
             began_empty: local.view().sequenced == 0 && local.handle.store().applied().0 == 0,

@@ -5,33 +5,18 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use holdfast_config::{Config, summary};
-use holdfast_proto::control::{AgentReport, UnitsConfig};
+use holdfast_proto::control::UnitsConfig;
 use holdfast_system::clock::unix_ms;
 use tokio::sync::watch;
 
 /// The daemon's last request to reload the units, and the agent's last answer.
 #[derive(Default)]
 pub(crate) struct Reload {
-    /// Each new value asks the agent to reload its units. It is 0 until the first request.
-    revision: watch::Sender<u64>,
+    /// Each new value asks the agent to reload its units. It is 0 until the first request. The agent
+    /// receives it as `LeaseFacts.config_revision`.
+    pub(super) revision: watch::Sender<u64>,
     /// The units that the agent reported last. They are kept while the agent restarts.
-    units: watch::Sender<Option<UnitsConfig>>,
-}
-
-impl Reload {
-    /// Returns the revision of the last request, which the agent receives as `LeaseFacts.config_revision`.
-    pub(crate) fn revision(&self) -> u64 {
-        *self.revision.borrow()
-    }
-
-    pub(crate) fn requests(&self) -> watch::Receiver<u64> {
-        self.revision.subscribe()
-    }
-
-    /// Remembers the units that the agent uses according to this report.
-    pub(crate) fn remember_units(&self, report: &AgentReport) {
-        self.units.send_replace(report.units_config.clone());
-    }
+    pub(super) units: watch::Sender<Option<UnitsConfig>>,
 }
 
 impl super::AgentLink {
@@ -41,7 +26,7 @@ impl super::AgentLink {
         // The clock keeps a restarted daemon from repeating a revision that the agent has already seen.
         let raise = |revision: &mut u64| *revision = unix_ms().max(*revision + 1);
         self.reload.revision.send_modify(raise);
-        self.reload.revision()
+        *self.reload.revision.borrow()
     }
 
     /// Returns the units that vip-agent uses, or `None` if no agent has reported them, in which case `config.units`

@@ -33,13 +33,11 @@ impl Agent for AgentService {
         // Nothing is sent on this channel. The receiving task drops its end when it stops, which stops the sending
         // task.
         let (alive, disconnected) = oneshot::channel();
-        tokio::spawn(receive_reports(
-            Connection {
-                link: self.0.clone(),
-                _alive: alive,
-            },
-            request.into_inner(),
-        ));
+        let connection = Connection {
+            link: self.0.clone(),
+            _alive: alive,
+        };
+        tokio::spawn(receive_reports(connection, request.into_inner()));
         tokio::spawn(send_facts(self.0.clone(), sender, disconnected));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
@@ -104,7 +102,7 @@ async fn receive_reports(connection: Connection, mut reports: Streaming<AgentRep
     let link = &*connection.link;
     // An agent that hangs is treated as disconnected. If it resumes, it finds the connection closed and reconnects.
     while let Some(report) = next_report(&mut reports).await {
-        link.reload.remember_units(&report);
+        link.reload.units.send_replace(report.units_config.clone());
         // A report carries records that the agent wants the cluster to remember. A standby's agent may write only the
         // record about its own node.
         let is_active = link.local.view().role.accepts();
@@ -138,7 +136,7 @@ async fn send_facts(
 ) {
     let mut views = link.local.handle.view();
     let mut orders = link.register.changes();
-    let mut reloads = link.reload.requests();
+    let mut reloads = link.reload.revision.subscribe();
     let mut last_sent = None;
     let mut restore = RestoreGuard::default();
     let mut scan_rate = ScanRate::new();
@@ -177,6 +175,7 @@ fn lease_facts(link: &AgentLink, view: &View, restore: &mut RestoreGuard) -> Lea
     // reading its peers' copies, and starts no unit before that. Read the confirmation first and the orders afterwards,
     // so that the agent never gets older orders marked as confirmed.
     let orders_unconfirmed = !link.register.is_confirmed_in(view.role.term());
+    let config_revision = *link.reload.revision.borrow();
     let facts = LeaseFacts {
         orders_unconfirmed,
         alone: view.alone,
@@ -186,7 +185,7 @@ fn lease_facts(link: &AgentLink, view: &View, restore: &mut RestoreGuard) -> Lea
         mount_path: link.local.config.mount.path.display().to_string(),
         pid: std::process::id(),
         pbx_stable_elsewhere: link.is_pbx_stable_elsewhere(),
-        config_revision: link.reload.revision(),
+        config_revision,
         vip_served_elsewhere: count_peers(link, keeps_vip) > 0,
         // Both peers probe the VIP, and neither gets an answer.
         vip_unanswered: count_peers(link, |_, agent| agent.vip_unanswered) == 2,

@@ -11,14 +11,13 @@ use std::time::Duration;
 
 use clap::Args;
 use holdfast_cluster::client::Daemon;
-use holdfast_cluster::error::Result;
 use holdfast_health::status::words::{bytes, count};
 use holdfast_proto::control::check_event::Event;
 use holdfast_proto::control::{CheckDifference, CheckProgress, CheckRequest, CheckVerdict};
 use holdfast_system::escape::printable;
 use serde_json::json;
 
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::target::{self, Target};
 use holdfast_cluster::terminal::{output, progress};
 
 /// The time limit for the daemon's next event. Each node reads a few MiB between two events.
@@ -60,13 +59,13 @@ pub struct Check {
     target: Target,
 }
 
-/// The result of the comparison.
+/// The result of the comparison, with the command's exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
-    Same,
-    Different,
+    Same = 0,
+    Different = 1,
     /// No difference was found, but not everything was compared.
-    Incomplete,
+    Incomplete = 2,
 }
 
 impl Outcome {
@@ -89,14 +88,6 @@ impl Outcome {
             Self::Incomplete => "incomplete",
         }
     }
-
-    fn exit_code(self) -> u8 {
-        match self {
-            Self::Same => 0,
-            Self::Different => 1,
-            Self::Incomplete => 2,
-        }
-    }
 }
 
 impl Check {
@@ -104,11 +95,7 @@ impl Check {
         if let Some(store) = &self.store {
             return store::run(store, self.repair, self.json);
         }
-        Ok(self.compare()?)
-    }
-
-    fn compare(self) -> Result<ExitCode> {
-        block_on(async {
+        target::run(async {
             let daemon = Daemon::connect(self.target.resolve()?).await?;
             let mut client = daemon.client();
             let request = CheckRequest {
@@ -126,7 +113,7 @@ impl Check {
                         if self.json {
                             output::print(&format!("{:#}\n", aborted_json(&error, &differences)))?;
                         }
-                        return Err(error);
+                        return Err(error.into());
                     }
                 };
                 match event {
@@ -147,7 +134,7 @@ impl Check {
                             verdict_lines(outcome, &verdict, self.max_ranges > 0)
                         };
                         output::print(&text)?;
-                        return Ok(ExitCode::from(outcome.exit_code()));
+                        return Ok(ExitCode::from(outcome as u8));
                     }
                     // This is a kind of event that only a newer daemon knows.
                     None => {}
@@ -193,21 +180,17 @@ fn difference_lines(difference: &CheckDifference) -> String {
     line
 }
 
-fn compared(verdict: &CheckVerdict) -> String {
-    format!(
-        "{} of data read from disk on each node and {} of metadata, at log index {}",
-        bytes(verdict.bytes),
-        count(verdict.keys, "key"),
-        verdict.at_index
-    )
-}
-
 /// Formats the result as text. `is_limited` is true if `--max-ranges` was given.
 fn verdict_lines(outcome: Outcome, verdict: &CheckVerdict, is_limited: bool) -> String {
     let compared = if verdict.keys == 0 && verdict.bytes == 0 {
         format!("the digests of the replicas, at log index {}", verdict.at_index)
     } else {
-        compared(verdict)
+        format!(
+            "{} of data read from disk on each node and {} of metadata, at log index {}",
+            bytes(verdict.bytes),
+            count(verdict.keys, "key"),
+            verdict.at_index
+        )
     };
     let mut text = match outcome {
         Outcome::Same if verdict.mended > 0 => format!(

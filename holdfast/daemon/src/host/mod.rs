@@ -84,7 +84,7 @@ impl Machine for HostService {
     async fn get_equipment(&self, request: Request<Done>) -> Result<Response<Equipment>, Status> {
         admit(&self.local.live, &request)?;
         let current = self.local.live.current();
-        answer(move || prerequisites::read(current.edited.as_ref().unwrap_or(&current.config))).await
+        answer(move || prerequisites::read(current.file())).await
     }
 
     async fn set_up_backups(&self, request: Request<BackupSettings>) -> Result<Response<BackupsSetUp>, Status> {

@@ -97,14 +97,7 @@ fn adopt(host: &HostService, next: &Config) -> Result<()> {
 }
 
 async fn check_is_dispensable(host: &HostService) -> Result<()> {
-    for peer in host
-        .local
-        .config
-        .cluster
-        .nodes
-        .iter()
-        .filter(|node| *node != host.local.node())
-    {
+    for peer in host.local.others() {
         let request = |to| async { ControlClient::new(to).get_node_status(NodeStatusRequest {}).await };
         let status = host.peers.client.call(&peer.name, ANSWER_WITHIN, request).await;
         ensure!(

@@ -120,10 +120,7 @@ pub(crate) async fn watch(
                 cluster: current.cluster.clone(),
                 ..current.config.clone()
             });
-            (
-                watcher.survey(current.edited.as_ref().unwrap_or(&current.config), run),
-                watcher,
-            )
+            (watcher.survey(current.file(), run), watcher)
         };
         let mut found;
         (found, watcher) = blocking(survey).await.unwrap_or_default();

@@ -63,7 +63,7 @@ pub(crate) async fn follow(local: Arc<LocalNode>, peers: Arc<Peers>, agent: Arc<
 /// not matter to it.
 fn uses_host_accounts(local: &LocalNode) -> bool {
     let current = local.live.current();
-    let mut units = current.edited.as_ref().unwrap_or(&current.config).units.iter();
+    let mut units = current.file().units.iter();
     units.any(|unit| unit.critical && !matches!(unit.control, UnitControl::Compose(_)))
 }
 

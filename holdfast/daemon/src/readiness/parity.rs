@@ -44,7 +44,7 @@ async fn read_files(local: &LocalNode, result: watch::Sender<Option<Files>>) {
     loop {
         let current = local.live.current();
         let read = move || {
-            let config = current.edited.as_ref().unwrap_or(&current.config);
+            let config = current.file();
             let files = Files {
                 jobs: match config.units.is_empty() || config.never_serves() {
                     true => BTreeSet::new(),

@@ -52,22 +52,13 @@ fn may_limit(remote: u64, view: &View, earlier: &View, timers: &Timers) -> bool 
 /// Keeps publishing the rate limit for the peer with priority 0, which is the node that may be on another network.
 pub(crate) async fn limit_rate(local: Arc<LocalNode>) {
     let (mut changes, mut views) = (local.live.changes(), VecDeque::new());
-    let set = |limit| {
-        local
-            .live
-            .remote
-            .limit
-            .send_if_modified(|published| std::mem::replace(published, limit) != limit)
-    };
+    let sender = &local.live.remote.limit;
+    let set = |limit| sender.send_if_modified(|published| std::mem::replace(published, limit) != limit);
     loop {
         let current = changes.borrow_and_update().clone();
         let config = &current.config;
-        let remote = config
-            .priorities
-            .of_nodes
-            .iter()
-            .position(|priority| *priority == 0)
-            .filter(|index| *index != config.this);
+        let remote = config.priorities.of_nodes.iter().position(|priority| *priority == 0);
+        let remote = remote.filter(|index| *index != config.this);
         // Even an unlimited rate is set, because it limits how much data waits in the kernel ahead of a heartbeat.
         let unlimited = remote.map(|index| RateLimit {
             peer: config.cluster.nodes[index].address,
@@ -85,11 +76,8 @@ pub(crate) async fn limit_rate(local: Arc<LocalNode>) {
             peer: config.cluster.nodes[remote].address,
             bytes_per_s: mbit_s * 125_000,
         };
-        set(
-            may_limit(remote as u64 + 1, &views[0], &views[views.len() - 1], &config.timers)
-                .then_some(limit)
-                .or(unlimited),
-        );
+        let is_limited = may_limit(remote as u64 + 1, &views[0], &views[views.len() - 1], &config.timers);
+        set(if is_limited { Some(limit) } else { unlimited });
         sleep(LIMIT_EVERY).await;
     }
 }
@@ -168,19 +156,14 @@ mod tests {
             may_limit(3, &view, &earlier, &Timers::default())
         };
         assert!(holds(10, peer.clone()) && !holds(9, peer.clone()));
-        assert!(!holds(
-            10,
-            PeerView {
-                heard_ms: 50,
-                ..peer.clone()
-            }
-        ));
-        assert!(!holds(
-            10,
-            PeerView {
-                last_index: 8,
-                ..peer.clone()
-            }
-        ));
+        let silent = PeerView {
+            heard_ms: 50,
+            ..peer.clone()
+        };
+        let behind = PeerView {
+            last_index: 8,
+            ..peer.clone()
+        };
+        assert!(!holds(10, silent) && !holds(10, behind));
     }
 }

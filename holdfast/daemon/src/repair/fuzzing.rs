@@ -22,7 +22,7 @@ pub(in super::super) fn requests(data: &[u8]) {
     let _ = MendAnswer::decode(data);
 }
 
-pub(in super::super) fn record(data: &[u8]) {
+pub fn scrub_record(data: &[u8]) {
     let Ok(record) = serde_json::from_slice::<Record>(data) else {
         return;
     };

@@ -44,15 +44,10 @@ fn path(store: &Path) -> PathBuf {
 
 /// Deletes the record if the resync has left corrupt blocks to repair, or has replaced metadata that the record calls
 /// corrupt. That makes the next scrub due at once.
-pub(in super::super) fn after_resync(store: &Path, damaged_blocks: u64) {
-    if damaged_blocks > 0 || Record::read(store).metadata_differ {
-        forget(store);
-    }
-}
-
 #[expect(clippy::disallowed_methods, reason = "it is in root's store")]
-fn forget(store: &Path) {
-    if let Err(error) = std::fs::remove_file(path(store))
+pub(crate) fn after_resync(store: &Path, damaged_blocks: u64) {
+    if (damaged_blocks > 0 || Record::read(store).metadata_differ)
+        && let Err(error) = std::fs::remove_file(path(store))
         && error.kind() != io::ErrorKind::NotFound
     {
         tracing::warn!(%error, file = %path(store).display(), "could not schedule an early scrub");
@@ -99,13 +94,8 @@ impl Record {
 
     /// Reads the record. If it is missing or unreadable, the result is an empty record, so the scrub starts over.
     pub(super) fn read(store: &Path) -> Self {
-        let read = std::fs::read(path(store)).map(|text| serde_json::from_slice(&text));
-        match read {
-            Ok(Ok(record)) => record,
-            Ok(Err(error)) => {
-                tracing::warn!(%error, file = %path(store).display(), "could not read the scrub's progress; it starts over");
-                Self::default()
-            }
+        match std::fs::read(path(store)).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
+            Ok(record) => record,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Self::default(),
             Err(error) => {
                 tracing::warn!(%error, file = %path(store).display(), "could not read the scrub's progress; it starts over");

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use holdfast_cluster::node::background;
 use holdfast_cluster::node::integrity::Integrity;
 use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::peers::{PeerError, Peers};
+use holdfast_cluster::node::peers::{PeerError, Peers, within};
 use holdfast_monitoring::Monitor;
 use holdfast_proto::repair::repair_client::RepairClient;
 use holdfast_proto::repair::{BlockNumber, BlockRequest, ExamineRequest, ValueRequest};
@@ -27,6 +27,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::transport::Channel;
+use tonic::{Response, Status};
 
 const FETCH_WITHIN: Duration = Duration::from_secs(2);
 const ORDER_WITHIN: Duration = Duration::from_secs(20);
@@ -107,22 +108,16 @@ impl Repairer {
     }
 
     fn client(&self, peer: NodeId) -> Result<RepairClient<Channel>, IntegrityError> {
-        self.peers
-            .client
-            .channel(&self.name(peer))
-            .map(RepairClient::new)
-            .map_err(integrity_error)
+        let channel = self.peers.client.channel(&self.name(peer));
+        channel.map(RepairClient::new).map_err(integrity_error)
     }
 }
 
 async fn answer<T>(
-    within: Duration,
-    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    limit: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, IntegrityError> {
-    holdfast_cluster::node::peers::within(within, call)
-        .await
-        .map(tonic::Response::into_inner)
-        .map_err(integrity_error)
+    Ok(within(limit, call).await.map_err(integrity_error)?.into_inner())
 }
 
 fn integrity_error(error: PeerError) -> IntegrityError {

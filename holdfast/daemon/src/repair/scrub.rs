@@ -13,7 +13,7 @@ use holdfast_storage::meta::{Meta as _, digest};
 use holdfast_storage::store::identity::hex;
 use holdfast_storage::types::{BLOCK, Ino};
 use holdfast_system::clock::{boottime_ms, unix_ms};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -108,28 +108,20 @@ impl State {
 }
 
 impl Scrubber {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     pub(in super::super) fn message(&self) -> Scrub {
-        self.state().message()
+        self.state.lock().message()
     }
 
     /// Returns true if the current or last scrub has found metadata that does not match its digest or cannot be decoded.
     pub(super) fn has_found_corrupt_metadata(&self) -> bool {
-        self.state().record.metadata_differ
+        self.state.lock().record.metadata_differ
     }
 
     /// Requests a scrub and streams its progress, until it has finished or failed, or the caller has disconnected.
-    pub(in super::super) async fn run_now(
-        &self,
-        repairer: &Repairer,
-        events: mpsc::Sender<Result<ScrubEvent, Status>>,
-    ) {
+    pub(crate) async fn run_now(&self, repairer: &Repairer, events: mpsc::Sender<Result<ScrubEvent, Status>>) {
         let (result_sender, mut result) = oneshot::channel();
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.error = None;
             // A periodic scrub restarts from the beginning, because the operator wants everything read now. A scrub
             // that another operator has requested is shared instead.
@@ -144,7 +136,7 @@ impl Scrubber {
                     damaged: still_corrupt(repairer),
                     done: true,
                 }),
-                Err(_) => self.state().progress(),
+                Err(_) => self.state.lock().progress(),
             };
             let is_unfinished = event.as_ref().is_ok_and(|event| !event.done);
             if events.send(event).await.is_err() || !is_unfinished {
@@ -171,7 +163,7 @@ pub(in super::super) async fn follow(repairer: Arc<Repairer>) {
     let every_ms = repairer.local.config.scrub.every.as_millis() as u64;
     let record = Record::read(&store);
     {
-        let mut state = scrubber.state();
+        let mut state = scrubber.state.lock();
         state.record = record;
         // The list of unrepaired blocks was only in memory. If the last scrub left any, a new scrub finds them again
         // now instead of at the next scheduled time.
@@ -179,24 +171,24 @@ pub(in super::super) async fn follow(repairer: Arc<Repairer>) {
     }
     let _ = tokio::time::timeout(START_DELAY, scrubber.wake.notified()).await;
     loop {
-        if !scrubber.state().begin_if_due(unix_ms(), every_ms) {
-            let left_ms = scrubber.state().next_unix_ms.saturating_sub(unix_ms());
+        if !scrubber.state.lock().begin_if_due(unix_ms(), every_ms) {
+            let left_ms = scrubber.state.lock().next_unix_ms.saturating_sub(unix_ms());
             // The wait ends when the scrub is due or requested. In both cases the loop checks again.
             let _ = tokio::time::timeout(Duration::from_millis(left_ms), scrubber.wake.notified()).await;
             continue;
         }
         match run_to_end(&repairer).await {
-            Ok(()) => scrubber.state().error = None,
+            Ok(()) => scrubber.state.lock().error = None,
             Err(error) => {
                 repairer.local.handle.read_failed(&error);
                 let why = format!("reading the store failed: {}", chain(&error));
-                if scrubber.state().error.replace(why.clone()).is_none() {
+                if scrubber.state.lock().error.replace(why.clone()).is_none() {
                     tracing::error!(why, "the scrub stopped");
                 }
                 let _ = tokio::time::timeout(RETRY, scrubber.wake.notified()).await;
                 // The retry continues at the key that failed. When the next scrub is due, it restarts from the
                 // beginning, so that the data before that key is still scrubbed regularly.
-                let mut state = scrubber.state();
+                let mut state = scrubber.state.lock();
                 if unix_ms() >= state.record.began_unix_ms.saturating_add(every_ms) {
                     state.record = state.record.begin(unix_ms());
                 }
@@ -208,7 +200,7 @@ pub(in super::super) async fn follow(repairer: Arc<Repairer>) {
 
 /// Saves the record on a blocking thread, because the disk may hang.
 async fn save(repairer: &Repairer) {
-    let record = repairer.scrubber.state().record.clone();
+    let record = repairer.scrubber.state.lock().record.clone();
     let store = repairer.local.config.store.path.clone();
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || record.write(&store)).await {
         tracing::warn!(%error, "could not save the scrub's progress; it starts over after a restart");
@@ -221,8 +213,8 @@ async fn run_to_end(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
     let store = repairer.local.handle.store().clone();
     let rate = repairer.local.config.scrub.rate;
     let mut saved_ms = boottime_ms();
-    scrubber.state().keys_total = store.meta.count()?;
-    let needs_verification = scrubber.state().record.needs_verification();
+    scrubber.state.lock().keys_total = store.meta.count()?;
+    let needs_verification = scrubber.state.lock().record.needs_verification();
     let mut unverified = None;
     if needs_verification {
         let shared_scrubber = scrubber.clone();
@@ -230,17 +222,17 @@ async fn run_to_end(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
         // The sender is dropped with this future when the daemon stops. The pauses below then return at once.
         let (_alive, stopped) = std::sync::mpsc::channel::<()>();
         let pause = move || {
-            if !shared_scrubber.state().has_waiting_command() {
+            if !shared_scrubber.state.lock().has_waiting_command() {
                 let took_ms = boottime_ms().saturating_sub(since);
                 let _ = stopped.recv_timeout(rate_limit_pause(0, digest::KEYS_AT_ONCE, rate, took_ms));
             }
             since = boottime_ms();
         };
         match repairer.verify_at_pace(pause).await {
-            Ok(true) => scrubber.state().record.unverified = false,
+            Ok(true) => scrubber.state.lock().record.unverified = false,
             Ok(false) => {
-                scrubber.state().record.unverified = false;
-                scrubber.state().record.metadata_differ = true;
+                scrubber.state.lock().record.unverified = false;
+                scrubber.state.lock().record.metadata_differ = true;
                 // The metadata did not match its digest. Save that now: `verify_at_pace` has corrected the digest, so
                 // the mismatch would not be found again after a restart.
                 save(repairer).await;
@@ -255,7 +247,7 @@ async fn run_to_end(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
     }
     loop {
         let from = {
-            let state = scrubber.state();
+            let state = scrubber.state.lock();
             if state.begin_now {
                 return Ok(());
             }
@@ -266,34 +258,27 @@ async fn run_to_end(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
         let since = boottime_ms();
         let reading = store.clone();
         let read = background::run("hf-side-scrub", move || scrub::step(&reading, &from));
-        let step = read.await.ok_or_else(no_thread)?;
-        let Step {
-            next,
-            keys,
-            bytes,
-            suspects,
-            damaged,
-            unreadable,
-        } = step?;
-        if !unreadable.is_empty() {
-            tracing::error!(inodes = ?unreadable, "the attributes of these inodes are corrupt");
+        let step = read.await.ok_or_else(no_thread)??;
+        let Step { keys, bytes, .. } = step;
+        if !step.unreadable.is_empty() {
+            tracing::error!(inodes = ?step.unreadable, "the attributes of these inodes are corrupt");
         }
-        let suspected: Vec<(Ino, u64)> = suspects.into_iter().chain(damaged).collect();
+        let suspected: Vec<(Ino, u64)> = step.suspects.into_iter().chain(step.damaged).collect();
         let mut repaired = repairer.repair(&suspected).await;
         if !repaired.undecided.is_empty() {
             tokio::time::sleep(RECHECK_AFTER).await;
             let again = std::mem::take(&mut repaired.undecided);
             repaired.extend(repairer.repair(&again).await);
         }
-        let is_last = next.is_none();
+        let is_last = step.next.is_none();
         if let Some(error) = unverified.take_if(|_| is_last) {
             // The replica must not be reported as intact without verified metadata. A new scrub begins, and verifies
             // the digest first.
-            scrubber.state().begin_now = true;
+            scrubber.state.lock().begin_now = true;
             return Err(error);
         }
         let is_awaited = {
-            let mut state = scrubber.state();
+            let mut state = scrubber.state.lock();
             // A new scrub was requested meanwhile. The old scrub must not finish, or the operator would get the old
             // scrub's result.
             if state.begin_now {
@@ -305,8 +290,8 @@ async fn run_to_end(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
             record.found += repaired.count + repaired.left.len() as u64;
             record.mended += repaired.count;
             record.unjudged += repaired.undecided.len() as u64;
-            record.metadata_differ |= !unreadable.is_empty();
-            record.next = next.map(|key| hex(&key));
+            record.metadata_differ |= !step.unreadable.is_empty();
+            record.next = step.next.map(|key| hex(&key));
             if is_last {
                 record.ended_unix_ms = unix_ms();
                 record.last = None;
@@ -318,14 +303,9 @@ async fn run_to_end(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
             state.has_waiting_command()
         };
         if is_last {
-            let Scrub {
-                keys,
-                bytes,
-                found,
-                mended,
-                ..
-            } = scrubber.message();
-            tracing::info!(keys, bytes, found, repaired = mended, "the scrub has finished");
+            let done = scrubber.message();
+            let Scrub { keys, bytes, found, .. } = done;
+            tracing::info!(keys, bytes, found, repaired = done.mended, "the scrub has finished");
             return Ok(());
         }
         if boottime_ms() >= saved_ms + SAVE_EVERY_MS {

@@ -1,20 +1,20 @@
 //! The control services of a node during its resync. The node reports its own progress, and gets the rest of the
 //! cluster's status from a peer.
 
-use crate::describe::{cluster_status, resident_bytes};
+use crate::describe::{cluster_status, resident_bytes, unheard};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use holdfast_cluster::node::live::Live;
 use holdfast_cluster::node::peers::Client;
-use holdfast_config::{Config, Node, summary};
+use holdfast_config::{Config, summary};
 use holdfast_proto::control::agent_server::Agent;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::control_server::Control;
 use holdfast_proto::control::places_server::Places;
 use holdfast_proto::control::{
     AgentReport, ChangeAnswer, ChangeRequest, CheckEvent, CheckRequest, Classes, ClusterStatus, ClusterStatusRequest,
-    Configuration, ConfigurationRequest, LeaseFacts, ListClassesRequest, NodeStatus, NodeStatusRequest, PeerView,
-    ScrubEvent, ScrubRequest, SwitchoverEvent, SwitchoverRequest,
+    Configuration, ConfigurationRequest, LeaseFacts, ListClassesRequest, NodeStatus, NodeStatusRequest, ScrubEvent,
+    ScrubRequest, SwitchoverEvent, SwitchoverRequest,
 };
 use holdfast_replicator::NodeId;
 use holdfast_replicator::exchange::status_during_resync;
@@ -71,20 +71,8 @@ impl ReceiverControl {
     /// Returns the cluster's status for the case that no peer answers.
     fn cluster_status_without_peers(&self) -> ClusterStatus {
         let current = self.live.current();
-        let view = |(id, node): (u64, &Node)| PeerView {
-            status: Some(NodeStatus {
-                name: node.name.clone(),
-                id,
-                ..NodeStatus::default()
-            }),
-            address: node.address.to_string(),
-            removed: node.removed,
-            ..PeerView::default()
-        };
-        cluster_status(
-            &self.config,
-            (1..).zip(&current.config.cluster.nodes).map(view).collect(),
-        )
+        let nodes = (1..).zip(&current.config.cluster.nodes);
+        cluster_status(&self.config, nodes.map(|(id, node)| unheard(id, node)).collect())
     }
 
     fn refuse<T>(&self) -> Result<T, Status> {

@@ -340,7 +340,6 @@ async fn answer<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, R
 }
 
 async fn answer_within<T>(within: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, ResyncError> {
-    holdfast_cluster::node::peers::within(within, call)
-        .await
-        .map_err(|why| ResyncError::Reported(why.to_string()))
+    let answer = holdfast_cluster::node::peers::within(within, call).await;
+    answer.map_err(|why| ResyncError::Reported(why.to_string()))
 }

@@ -19,7 +19,7 @@ use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::resync::Source;
 use holdfast_system::clock::boottime;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rand::RngExt as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,14 +72,11 @@ impl ResyncService {
         }
     }
 
-    fn sessions(&self) -> MutexGuard<'_, BTreeMap<NodeId, (u64, Session)>> {
-        self.sessions.lock()
-    }
-
     /// Finds the caller's session, and extends the time for which the log is retained for it.
     fn session<T>(&self, request: &Request<T>, number: u64) -> Result<Session, Status> {
         let node = NodeId(calling_peer_id(&self.local, request, None)?);
-        let known = self.sessions().get(&node).filter(|known| known.0 == number).cloned();
+        let known = self.sessions.lock().get(&node).cloned();
+        let known = known.filter(|known| known.0 == number);
         let (_, session) =
             known.ok_or_else(|| Status::aborted("it no longer knows this resync, which starts again"))?;
         self.local.handle.go_on_copy(node.0, &session.basis);
@@ -146,11 +143,8 @@ impl Copy for ResyncService {
         let receiver = NodeId(calling_peer_id(local, &request, Some(&request.get_ref().node))?);
         let request = request.into_inner();
         holdfast_config::version::check(&request.node, &request.version).map_err(refused)?;
-        self.repairer
-            .peers
-            .membership()
-            .permits_resync(receiver)
-            .map_err(refused)?;
+        let membership = self.repairer.peers.membership();
+        membership.permits_resync(receiver).map_err(refused)?;
         let is_divergent = self.repairer.integrity.trust().divergent.node == Some(local.id());
         let session = (local.handle).as_source(|source| source.begin(receiver, &request, is_divergent));
         let session = session.map_err(refused)?;
@@ -166,7 +160,7 @@ impl Copy for ResyncService {
             tracing::info!(to = request.node, checkpoint, keys, "a resync from this node begins");
         }
         // A receiver that begins again has abandoned its earlier session.
-        self.sessions().insert(receiver, (begun.session, session));
+        self.sessions.lock().insert(receiver, (begun.session, session));
         Ok(Response::new(begun))
     }
 
@@ -205,20 +199,16 @@ impl Copy for ResyncService {
     async fn end(&self, request: Request<EndRequest>) -> Result<Response<Ended>, Status> {
         let (local, session) = (&self.local, self.session(&request, request.get_ref().session)?);
         let (receiver, to) = (session.receiver, local.name_of(session.receiver.0));
-        self.repairer
-            .peers
-            .membership()
-            .permits_resync(receiver)
-            .map_err(refused)?;
+        let membership = self.repairer.peers.membership();
+        membership.permits_resync(receiver).map_err(refused)?;
         let joint = local.handle.end_resync(local.id(), session).await.map_err(refused)?;
-        self.sessions().remove(&receiver);
+        self.sessions.lock().remove(&receiver);
         if let Some(joint) = joint {
-            self.repairer
-                .integrity
-                .update_trust(|trust| trust.note_resync(receiver, joint.joined));
+            let integrity = &self.repairer.integrity;
+            integrity.update_trust(|trust| trust.note_resync(receiver, joint.joined));
             // A failure to save is ignored, so that a source with a full disk can still finish the resync. The receiver
             // records the resync too.
-            self.repairer.integrity.save_trust().await;
+            integrity.save_trust().await;
             tracing::info!(to, joined = %joint.joined, "the receiver has read all data of the resync");
         } else {
             tracing::info!(

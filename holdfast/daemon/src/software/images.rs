@@ -13,7 +13,7 @@ use holdfast_proto::control::{RecordedImage, Role};
 use holdfast_proto::software::software_client::SoftwareClient;
 use holdfast_proto::software::{Chunk, ImageRequest};
 use holdfast_system::docker::COPY_REPOSITORY;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -36,11 +36,11 @@ const RECHECK_EVERY: Duration = Duration::from_secs(30);
 pub(crate) type Chunks = ReceiverStream<Result<Chunk, Status>>;
 
 /// Streams the output of `docker save`. Loading that output moves a tag on the receiver only if `image.id` is a name.
-pub(super) fn save(image: RecordedImage, sending: Arc<Semaphore>) -> Chunks {
+pub(super) fn save(image: RecordedImage, sending: Arc<Mutex<()>>) -> Chunks {
     let (chunks, stream) = mpsc::channel(2);
     tokio::spawn(async move {
         let send = async {
-            let _turn = sending.acquire().await?;
+            let _turn = sending.lock().await;
             let mut docker = docker(&image.docker_socket, &["save", "--", &image.id])?;
             loop {
                 let data = docker.read(CHUNK_BYTES).await?;
@@ -112,13 +112,9 @@ pub(crate) async fn fetch_images(peers: Arc<Peers>, agent: Arc<AgentLink>) {
         // first creates the containers.
         let reported = Vec::from_iter(agent.state().report.iter().flat_map(|report| report.images.clone()));
         for image in reported.iter().filter(|image| !image.id.is_empty()) {
-            if unmarked
-                .extract_if(.., |copy| {
-                    copy.content == image.content && copy.docker_socket == image.docker_socket
-                })
-                .count()
-                > 0
-            {
+            let is_this =
+                |copy: &mut RecordedImage| copy.content == image.content && copy.docker_socket == image.docker_socket;
+            if unmarked.extract_if(.., is_this).count() > 0 {
                 mark_as_copy(&image.id, &image.docker_socket).await;
             }
         }

@@ -12,42 +12,25 @@ use std::sync::Arc;
 use holdfast_health::status::{Record, words};
 use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, DataVersion, RecordedImage};
-use holdfast_proto::software::software_server::{Software, SoftwareServer};
+use holdfast_proto::software::software_server::Software;
 use holdfast_proto::software::{AcceptRequest, Done, Files, ImageRequest, ReadFilesRequest, RestoredRequest, Written};
-use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 pub(crate) use self::images::{fetch_images, load_image, mark_as_copy};
 use crate::agent::AgentLink;
 use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::orders::Register;
-use holdfast_cluster::node::peers::{Peers, admit};
+use holdfast_cluster::node::peers::{Peers, admit, refuse_peer};
 use holdfast_cluster::node::sync::answer;
 use holdfast_cluster::server::file_copy::tree;
 
 pub(crate) struct SoftwareService {
-    local: Arc<LocalNode>,
-    peers: Arc<Peers>,
-    register: Arc<Register>,
-    agent: Arc<AgentLink>,
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) register: Arc<Register>,
+    pub(crate) agent: Arc<AgentLink>,
     /// One image is sent at a time.
-    sending: Arc<Semaphore>,
-}
-
-pub(crate) fn server(
-    local: Arc<LocalNode>,
-    peers: Arc<Peers>,
-    register: Arc<Register>,
-    agent: Arc<AgentLink>,
-) -> SoftwareServer<SoftwareService> {
-    let sending = Arc::new(Semaphore::new(1));
-    SoftwareServer::new(SoftwareService {
-        local,
-        peers,
-        register,
-        agent,
-        sending,
-    })
+    pub(crate) sending: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[tonic::async_trait]
@@ -131,15 +114,6 @@ impl SoftwareService {
         written
             .map(|()| Response::new(Done {}))
             .map_err(|error| Status::unavailable(error.to_string()))
-    }
-}
-
-fn refuse_peer<T>(request: &Request<T>) -> Result<(), Status> {
-    match request.peer_certs() {
-        Some(_) => Err(Status::permission_denied(
-            "operator commands are accepted only on a node's local socket",
-        )),
-        None => Ok(()),
     }
 }
 

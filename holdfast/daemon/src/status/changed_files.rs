@@ -37,14 +37,14 @@ impl ChangedFiles {
     /// redo is over, because some files have no name until then.
     pub(crate) fn last_changed_files(&self) -> String {
         if self.handle.store().applied() < self.handle.last_before() {
-            return self.find_last_changed();
+            return self.names(self.handle.last_changed());
         }
         let find_names = || {
             self.queue_for_log(
                 "writes to these files just before the crash may be missing",
                 self.handle.last_changed(),
             );
-            self.find_last_changed()
+            self.names(self.handle.last_changed())
         };
         self.before_crash.get_or_init(find_names).clone()
     }
@@ -70,10 +70,6 @@ impl ChangedFiles {
                 tracing::warn!(files = unfound, "{what}; their names were not found");
             }
         }
-    }
-
-    fn find_last_changed(&self) -> String {
-        self.names(self.handle.last_changed())
     }
 
     /// Returns the names of the files that discarded entries changed. A file that those entries created is identified

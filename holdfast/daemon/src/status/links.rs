@@ -12,8 +12,6 @@ pub(crate) fn of(sources: &Sources, view: &View, now_ms: u64) -> Vec<Link> {
     let current = sources.local.live.current();
     let (remote, is_leader) = (&sources.local.live.remote, view.leader == Some(sources.local.id().0));
     let state = sources.peers.state();
-    let peers = (1..).zip(&current.config.cluster.nodes);
-    let peers = peers.filter(|(_, peer)| !peer.removed && peer.name != sources.local.node().name);
     let link = |(id, peer): (u64, &holdfast_config::Node)| {
         let stream = view.peers.get(&id);
         let (error, since_ms) = stream
@@ -50,7 +48,7 @@ pub(crate) fn of(sources: &Sources, view: &View, now_ms: u64) -> Vec<Link> {
             lag_bytes: stall.and_then(|stall| stall.bytes).unwrap_or(0),
         }
     };
-    let mut links: Vec<Link> = peers.map(link).collect();
+    let mut links: Vec<Link> = current.peers().map(link).collect();
     drop(state);
     add_durations(sources, &mut links, now_ms);
     links

@@ -11,9 +11,9 @@ pub(crate) use changed_files::ChangedFiles;
 
 use crate::agent::AgentLink;
 use crate::configure::ParticipantService;
-use crate::describe::{cluster_status, resident_bytes};
+use crate::describe::{cluster_status, resident_bytes, unheard};
 use crate::mounts::{MountKind, Mounts};
-use crate::repair::Scrubber;
+use crate::repair::Repairer;
 use crate::resync::Offers;
 use crate::space::Warnings;
 use holdfast_backup::snapshot::Registry;
@@ -28,7 +28,7 @@ use holdfast_health::status::{Assessment, assess, correct_readiness};
 use holdfast_monitoring::Monitor;
 use holdfast_monitoring::events::problem_log::Logged;
 use holdfast_monitoring::onsets::Onsets;
-use holdfast_proto::control::{ClusterStatus, NodeStatus, Notice, PeerView, Role};
+use holdfast_proto::control::{ClusterStatus, NodeStatus, Notice, Role};
 use holdfast_recordings::service::Sessions;
 use holdfast_replicator::register;
 use holdfast_storage::disk::io_uring_refusal;
@@ -47,7 +47,7 @@ pub(crate) struct Sources {
     pub(crate) agent: Arc<AgentLink>,
     pub(crate) mounts: Arc<Mounts>,
     pub(crate) integrity: Arc<Integrity>,
-    pub(crate) scrubber: Arc<Scrubber>,
+    pub(crate) repairer: Arc<Repairer>,
     pub(crate) offers: Arc<Offers>,
     pub(crate) snapshots: Arc<Registry>,
     pub(crate) recordings: Arc<Sessions>,
@@ -76,14 +76,8 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
     let view = sources.local.view();
     let now = boottime_ms();
     let space = sources.local.handle.store().space().unwrap_or_default();
-    let state = sources.mounts.state();
-    let mount = state
-        .mount
-        .as_ref()
-        .filter(|(_, mount)| mount.is_alive())
-        .map(|(kind, _)| *kind);
-    let mount_fault = state.mount_fault.clone();
-    drop(state);
+    let mount = sources.mounts.live_kind();
+    let mount_fault = sources.mounts.state().mount_fault.clone();
     let reported = sources.agent.state();
     let (agent, agent_gone) = (reported.report.clone(), reported.disconnected_unix_ms);
     let accounts = reported.accounts.clone();
@@ -96,13 +90,8 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
     let trust = sources.integrity.trust();
     // This is read before the problems, so that a status in which the ports have been compared also has their problem.
     let awaits_ports = crate::readiness::awaits_ports(&sources.local, agent.as_ref(), &sources.register);
-    let log_lasts_s = sources
-        .local
-        .live
-        .remote
-        .timeline
-        .lock()
-        .log_lasts_s(sources.local.handle.log_bytes());
+    let log_bytes = sources.local.handle.log_bytes();
+    let log_lasts_s = sources.local.live.remote.timeline.lock().log_lasts_s(log_bytes);
     let problems = problems::of(sources, &view, agent.as_ref(), mount_fault, agent_gone, now);
     let mut status = NodeStatus {
         awaits_ports,
@@ -159,7 +148,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         accounts,
         pbx_jails,
         settings: sources.agent.settings(),
-        scrub: Some(sources.scrubber.message()),
+        scrub: Some(sources.repairer.scrubber.message()),
         recordings: sources.recordings.status(),
         links: links::of(sources, &view, now),
         log_lines_dropped: problems::log_lines_dropped(agent.as_ref()),
@@ -239,36 +228,17 @@ fn gather(sources: &Sources) -> ClusterStatus {
     let mut nodes = Vec::new();
     let current = sources.local.live.current();
     for (id, peer) in (1..).zip(&current.config.cluster.nodes) {
-        let view = if peer.name == own.name {
-            PeerView {
-                status: Some(own.clone()),
-                last_heard_unix_ms: now,
-                reachable: true,
-                address: peer.address.to_string(),
-                removed: false,
-            }
-        } else {
-            let known = state.peers.get(&peer.name).cloned();
-            let heard = known.as_ref().map_or(0, |heard| heard.unix_ms);
-            let fresh = known
-                .as_ref()
-                .is_some_and(|heard| heard.at_ms + FRESH_MS > boottime_ms());
-            let reachable = fresh && !state.silent.contains_key(&peer.name);
-            let unheard = NodeStatus {
-                name: peer.name.clone(),
-                id,
-                role: Role::Unspecified.into(),
-                ..NodeStatus::default()
-            };
-            let status = known.map_or(unheard, |heard| heard.status);
-            PeerView {
-                status: Some(status),
-                last_heard_unix_ms: heard,
-                reachable,
-                address: peer.address.to_string(),
-                removed: peer.removed,
-            }
-        };
+        let mut view = unheard(id, peer);
+        if peer.name == own.name {
+            view.status = Some(own.clone());
+            view.last_heard_unix_ms = now;
+            view.reachable = true;
+            view.removed = false;
+        } else if let Some(heard) = state.peers.get(&peer.name) {
+            view.status = Some(heard.status.clone());
+            view.last_heard_unix_ms = heard.unix_ms;
+            view.reachable = heard.at_ms + FRESH_MS > boottime_ms() && !state.silent.contains_key(&peer.name);
+        }
         nodes.push(view);
     }
     drop(state);

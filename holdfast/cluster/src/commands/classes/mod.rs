@@ -4,13 +4,15 @@
 mod read;
 mod text;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use crate::client::Daemon;
+use crate::client::classes::{apply_below, explain, set};
 use crate::error::{Error, Result};
 use clap::{Args, Subcommand};
-use holdfast_proto::control::{Classes as Listed, ListClassesRequest};
+use holdfast_proto::control::Classes as Listed;
 use holdfast_system::escape;
+use holdfast_system::safe_path::{RootedPath, resolve};
 
 use crate::terminal::output;
 use crate::terminal::target::{Target, block_on};
@@ -50,25 +52,24 @@ enum Order {
     Set {
         /// One of default, database, recordings, logs, prompts, durable
         class: String,
-        /// A directory on the mount of the active node
-        directory: PathBuf,
-        /// Also change the existing contents, except for subdirectories that have a class of their own
-        #[arg(long)]
-        all: bool,
         #[command(flatten)]
-        target: Target,
+        directory: Directory,
     },
     /// Remove the class of a directory, so that it inherits the class of its parent again
     #[command(after_help = "Example:\n  holdfast classes clear /srv/holdfast/recordings --all")]
-    Clear {
-        /// A directory on the mount of the active node
-        directory: PathBuf,
-        /// Also change the existing contents, except for subdirectories that have a class of their own
-        #[arg(long)]
-        all: bool,
-        #[command(flatten)]
-        target: Target,
-    },
+    Clear(Directory),
+}
+
+// The arguments of `set` and `clear`.
+#[derive(Args)]
+struct Directory {
+    /// A directory on the mount of the active node
+    directory: PathBuf,
+    /// Also change the existing contents, except for subdirectories that have a class of their own
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    target: Target,
 }
 
 impl Classes {
@@ -86,41 +87,31 @@ impl Classes {
             Some(Order::Show { path, target }) => {
                 output::print(&read::show(&path, &list(&target)?)?)?;
             }
-            Some(Order::Set {
-                class,
-                directory,
-                all,
-                target,
-            }) => {
+            Some(Order::Set { class, directory }) => {
                 if !holdfast_config::CLASSES.contains(&class.as_str()) {
                     return Err(Error::Argument {
                         text: class,
                         right: "no such class; expected default, database, recordings, logs, prompts or durable",
                     });
                 }
-                crate::client::classes::set(&directory, Some(&class))?;
-                report_and_apply_below(&directory, all, &target)?;
+                change(&directory, Some(&class))?;
             }
-            Some(Order::Clear { directory, all, target }) => {
-                crate::client::classes::set(&directory, None)?;
-                report_and_apply_below(&directory, all, &target)?;
-            }
+            Some(Order::Clear(directory)) => change(&directory, None)?,
         }
         Ok(())
     }
 }
 
-/// Reports the directory's class after a change. With `all`, it first applies that class to the existing contents,
-/// except for subdirectories that have a class of their own.
-fn report_and_apply_below(directory: &Path, all: bool, target: &Target) -> Result<()> {
-    let resolved = holdfast_system::safe_path::resolve(directory)
-        .map_err(|error| crate::client::classes::explain(directory, error))?;
+/// Sets or clears the directory's class, and reports the result. With `all`, it also applies that class to the existing
+/// contents, except for subdirectories that have a class of their own.
+fn change(Directory { directory, all, target }: &Directory, class: Option<&str>) -> Result<()> {
+    set(directory, class)?;
+    let resolved = resolve(directory).map_err(|error| explain(directory, error))?;
     let class = read::class(&resolved)?;
-    let text = if all {
+    let text = if *all {
         let own = list(target)?.given.iter().map(|given| given.inode).collect();
-        let top = holdfast_system::safe_path::RootedPath::open_root(directory)
-            .map_err(|error| crate::client::classes::explain(directory, error))?;
-        let applied = crate::client::classes::apply_below(&top, &class, &own, &output::Terminal)?;
+        let top = RootedPath::open_root(directory).map_err(|error| explain(directory, error))?;
+        let applied = apply_below(&top, &class, &own, &output::Terminal)?;
         if let Some(too_deep) = applied.too_deep {
             return Err(Error::File {
                 what: "everything else has its new class in",
@@ -143,11 +134,5 @@ fn report_and_apply_below(directory: &Path, all: bool, target: &Target) -> Resul
 }
 
 fn list(target: &Target) -> Result<Listed> {
-    block_on(async {
-        let daemon = Daemon::connect(target.resolve()?).await?;
-        let mut client = daemon.client();
-        daemon
-            .answer(ANSWER_WITHIN, client.list_classes(ListClassesRequest {}))
-            .await
-    })
+    block_on(async { Daemon::connect(target.resolve()?).await?.classes(ANSWER_WITHIN).await })
 }

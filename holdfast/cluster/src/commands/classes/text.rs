@@ -28,14 +28,11 @@ fn close_waits(profile: Profile) -> &'static str {
 }
 
 fn where_from(given: &GivenClass) -> String {
-    if given.by_hand {
-        format!("set manually, {}", Clock::read().at(given.since_unix_ms))
-    } else {
-        format!(
-            "set from [classes] at creation, {}",
-            Clock::read().at(given.since_unix_ms)
-        )
-    }
+    let how = match given.by_hand {
+        true => "manually",
+        false => "from [classes] at creation",
+    };
+    format!("set {how}, {}", Clock::read().at(given.since_unix_ms))
 }
 
 /// Quotes an escaped path for Bash, whose `$'…'` has the same escape sequences.

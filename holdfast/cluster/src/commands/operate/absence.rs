@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::client::Daemon;
+use crate::client;
 use crate::client::outcome::POLL;
 use crate::error::{Error, Result};
 use holdfast_health::status::absence::{Absence, Obstacle, Outlook};
@@ -90,7 +90,7 @@ pub(super) async fn wait_until_dispensable(socket: &Path, node: &str, limit: Dur
     };
     let began = Instant::now();
     loop {
-        let status = async { Daemon::connect(socket.to_owned()).await?.cluster().await }
+        let status = client::status(socket)
             .await
             .map_err(|error| refusal(&format!("The state of the other nodes is unknown: {error}.")))?;
         let (lines, next) = wait.step(began.elapsed(), &Absence::of(&Cluster::of(&status), node));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::client::Daemon;
+use crate::client;
 use crate::client::outcome::{State, Waiter};
 use anyhow::{Result, ensure};
 use clap::Subcommand;
@@ -35,7 +35,7 @@ impl Vip {
             )
         };
         target::run(async {
-            let status = Daemon::connect(target.resolve()?).await?.cluster().await?;
+            let status = client::status(&target.resolve()?).await?;
             ensure!(
                 active_agent(&status).is_some_and(waits),
                 "no VIP waits for another host; see `holdfast status`. Nothing was changed"

@@ -34,20 +34,23 @@ pub fn admit<T>(live: &Live, request: &Request<T>) -> Result<(), Status> {
     }
 }
 
+/// Refuses a request that has not come through the Unix socket.
+pub fn refuse_peer<T>(request: &Request<T>) -> Result<(), Status> {
+    let why = "operator commands are accepted only on a node's local socket";
+    match request.peer_certs() {
+        Some(_) => Err(Status::permission_denied(why)),
+        None => Ok(()),
+    }
+}
+
 /// Returns the Raft id of the calling peer, which is identified by its certificate and must pass `admit`. If `named` is
 /// set, it must be the name in the certificate.
 pub fn calling_peer_id<T>(local: &LocalNode, request: &Request<T>, named: Option<&str>) -> Result<u64, Status> {
     admit(&local.live, request)?;
     let certificates = request.peer_certs();
     let name = certificates.as_ref().and_then(|all| all.first()).and_then(node_name);
-    let nodes = (1..).zip(&local.config.cluster.nodes);
-    let own = &local.node().name;
-    let found = name.as_ref().and_then(|name| {
-        let peer = nodes
-            .into_iter()
-            .find(|(_, node)| node.name != *own && node.name == *name);
-        peer.map(|(id, _)| id)
-    });
+    let found = name.as_ref().and_then(|name| local.id_of(name));
+    let found = found.filter(|id| *id != local.id()).map(|id| id.0);
     if named.is_some_and(|named| Some(named) != name.as_deref()) {
         return Err(Status::permission_denied(
             "the request names another node than its certificate",

@@ -76,13 +76,7 @@ impl Client {
     /// Returns the peers that were not removed.
     pub fn names(&self) -> Vec<String> {
         let current = self.live.current();
-        let peers = current
-            .config
-            .cluster
-            .nodes
-            .iter()
-            .filter(|node| !node.removed && node.name != current.own().name);
-        peers.map(|node| node.name.clone()).collect()
+        current.peers().map(|(_, node)| node.name.clone()).collect()
     }
 
     /// Returns the shared channel to a peer. The returned channel keeps its address even if the peer moves later.
@@ -100,11 +94,8 @@ impl Client {
     /// Returns a new channel, for a transfer that must not delay other requests.
     pub fn bulk_channel(&self, name: &str) -> Result<Channel, PeerError> {
         let current = self.live.current();
-        let peer = current
-            .node(name)
-            .filter(|peer| !peer.removed)
-            .ok_or(PeerError::NotAMember)?;
-        Ok(channel(&current, peer))
+        let peer = current.node(name).filter(|peer| !peer.removed);
+        Ok(channel(&current, peer.ok_or(PeerError::NotAMember)?))
     }
 
     pub async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
@@ -138,12 +129,7 @@ fn channel(current: &Current, peer: &Node) -> Channel {
 /// Forwards a stream of events from the active node to the caller.
 pub fn forward<T: Send + 'static>(mut from: tonic::Streaming<T>, to: mpsc::Sender<Result<T, Status>>) {
     tokio::spawn(async move {
-        loop {
-            let event = match from.message().await {
-                Ok(Some(event)) => Ok(event),
-                Ok(None) => return,
-                Err(status) => Err(status),
-            };
+        while let Some(event) = from.message().await.transpose() {
             let last = event.is_err();
             if to.send(event).await.is_err() || last {
                 return;

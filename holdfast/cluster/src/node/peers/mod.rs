@@ -6,7 +6,7 @@ mod client;
 mod keys;
 mod poll;
 
-pub use callers::{admit, calling_peer_id};
+pub use callers::{admit, calling_peer_id, refuse_peer};
 pub use client::{Client, PeerError, forward, within};
 pub use keys::guard;
 pub use poll::{Heard, Peers};

@@ -59,11 +59,11 @@ pub struct Peers {
 
 impl Peers {
     pub fn new(local: Arc<LocalNode>) -> Self {
-        let others = local.config.cluster.nodes.iter().filter(|node| *node != local.node());
+        let demand = |node: &holdfast_config::Node| (node.name.clone(), Demand::default());
         Self {
             client: Arc::new(Client::new(local.live.clone())),
             state: Mutex::default(),
-            demands: others.map(|node| (node.name.clone(), Demand::default())).collect(),
+            demands: local.others().map(demand).collect(),
             local,
         }
     }

@@ -4,21 +4,15 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use holdfast_health::status::words::{bytes, count};
-use holdfast_setup::check::{self, Checked};
+use holdfast_setup::check;
 use serde_json::json;
 
 use holdfast_cluster::terminal::output::{Terminal, complain, print};
 
 pub(super) fn run(directory: &Path, repair: bool, as_json: bool) -> anyhow::Result<ExitCode> {
-    let (text, code) = verdict(&check::run(directory, repair, as_json, &Terminal)?, as_json);
-    print(&text)?;
-    Ok(ExitCode::from(code))
-}
-
-/// Returns the text for standard output and the exit code.
-fn verdict(checked: &Checked, as_json: bool) -> (String, u8) {
+    let checked = check::run(directory, repair, as_json, &Terminal)?;
     let left = checked.problems - checked.repaired;
-    let code = u8::from(left > 0);
+    let code = ExitCode::from(u8::from(left > 0));
     if as_json {
         let document = json!({
             "sound": left == 0,
@@ -29,7 +23,8 @@ fn verdict(checked: &Checked, as_json: bool) -> (String, u8) {
             "mended": checked.repaired,
             "found": checked.found,
         });
-        return (format!("{document:#}\n"), code);
+        print(&format!("{document:#}\n"))?;
+        return Ok(code);
     }
     let scope = format!(
         "{} of metadata and {} of data, as of log entry {}",
@@ -51,5 +46,6 @@ fn verdict(checked: &Checked, as_json: bool) -> (String, u8) {
             count(left, "problem")
         ),
     };
-    (text, code)
+    print(&text)?;
+    Ok(code)
 }

@@ -58,10 +58,7 @@ impl Problems<'_> {
     /// compared here, because they are reloaded automatically.
     fn pending_edits(&mut self) {
         let current = self.sources.local.live.current();
-        let (running, file) = (
-            &*self.sources.local.running(),
-            current.edited.as_ref().unwrap_or(&current.config),
-        );
+        let (running, file) = (&*self.sources.local.running(), current.file());
         let units_differ = match self.sources.agent.units_config() {
             Some(in_use) => in_use.fingerprint != units_fingerprint(&file.units),
             None => running.units != file.units,

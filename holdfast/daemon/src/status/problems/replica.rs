@@ -205,14 +205,14 @@ impl Problems<'_> {
             self.raise(Kind::CorruptionRepaired, what).since = damage.repaired_unix_ms;
         }
         drop(damage);
-        if let Some(divergence) = sources.integrity.divergence() {
-            let what = match &divergence.divergent_node {
+        if let Some(divergence) = sources.integrity.digests.lock().divergence() {
+            let what = match divergence.divergent.map(|node| sources.local.name_of(node.0)) {
                 Some(node) => format!("the replica of {node} differs from the other two"),
                 None => "the replicas differ".to_owned(),
             };
             self.raise(Kind::ReplicasDiffer, what).since = divergence.since_unix_ms;
         }
-        let trouble = sources.scrubber.message().trouble;
+        let trouble = sources.repairer.scrubber.message().trouble;
         if !trouble.is_empty() {
             self.raise(Kind::ScrubFailed, trouble);
         }
