@@ -373,7 +373,6 @@ pub fn stop_revision(copy: &Orders, node: &str) -> u64 {
 /// Adds the orders to the facts from which the node decides where the PBX runs.
 pub fn with_placement_orders(mut facts: AgentFacts, copy: &Orders, node: &str) -> AgentFacts {
     facts.orders = placement_orders(copy, node, facts.orders);
-    facts.drained = facts.orders.drain.is_some();
     facts.stop_order = stop_in_force(copy);
     facts
 }

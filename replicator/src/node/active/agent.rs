@@ -22,8 +22,6 @@ pub struct AgentFacts {
     pub units_healthy: bool,
     /// The mount has failed on this machine, whatever the agent reports.
     pub cannot_mount: bool,
-    /// An operator has drained this node. It gives the role away and does not take it.
-    pub drained: bool,
     /// The revision of `holdfast pbx stop` if that is in force, and otherwise 0. The node only passes it on to its
     /// peers.
     pub stop_order: u64,
@@ -33,8 +31,6 @@ pub struct AgentFacts {
     pub ends_hold: bool,
     /// This node's priority. 0 counts as the default, because only `Config::never_serves` keeps a node from serving.
     pub priority: u32,
-    /// Allows a failback to a node that has been ready for this long, regardless of `orders` and `calls`.
-    pub failback_after_ms: Option<u64>,
     /// The faults that the agent has found.
     pub findings: Findings,
     /// What the daemon has found by comparing this node with the active one.
@@ -86,7 +82,7 @@ impl AgentFacts {
         reported
             .union(self.differences)
             .with_if(self.cannot_mount, Finding::MountFailed)
-            .with_if(self.drained, Finding::Drained)
+            .with_if(self.orders.drain.is_some(), Finding::Drained)
     }
 }
 

@@ -160,12 +160,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let now_ms = self.now.boot_ms;
         let own = placement_node(self.config.id.0);
         let mut orders = self.agent.orders;
-        orders.failback_after_ms = self.agent.failback_after_ms.or(orders.failback_after_ms);
         // A move would abort a check and its repair, and a failback can wait.
         if self.checks.is_comparing(now_ms) {
             orders.failback_after_ms = None;
         }
-        orders.drain = self.agent.drained.then(|| orders.drain.unwrap_or(u64::MAX));
         Facts {
             nodes: placement::Node::ALL.map(|node| self.facts_about(node)),
             role: match self.role {
@@ -174,7 +172,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 _ => self.vacancy(own),
             },
             orders,
-            calls: self.agent.failback_after_ms.map_or(self.agent.calls, |_| Some(0)),
+            calls: self.agent.calls,
             history: self.moves.history(now_ms),
             vetoes: Vetoes {
                 incurable: self.incurable(),

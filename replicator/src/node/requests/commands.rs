@@ -172,7 +172,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if times_pbx_start && facts.units_healthy && !self.agent.units_healthy {
             self.record_failover_time(|failover| &mut failover.units_ms);
         }
-        let have_orders_changed = self.agent.orders != facts.orders || self.agent.drained != facts.drained;
+        let have_orders_changed = self.agent.orders != facts.orders;
         self.observed.has_changed |= have_orders_changed;
         self.agent = facts;
         self.advertise();
