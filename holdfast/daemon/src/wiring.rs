@@ -69,7 +69,7 @@ use holdfast_cluster::node::orders::Register;
 use holdfast_cluster::node::peers::Peers;
 use holdfast_cluster::node::{integrity, orders};
 use holdfast_proto::control::waiting_orders_server::WaitingOrdersServer;
-use holdfast_recordings::service::{RecordingsService, RetentionInputs, RetentionService, Sessions};
+use holdfast_recordings::service::Sessions;
 
 /// Creates the parts that tasks and services share. They are returned as `Sources`, because the node's status is built
 /// from them.
@@ -85,25 +85,12 @@ pub(crate) fn create(local: Arc<LocalNode>, monitor: Arc<Monitor>) -> Result<Arc
         integrity.clone(),
         monitor.clone(),
     ));
-    let confirmed = Arc::new(holdfast_recordings::service::Confirmed::new(
-        local.live.clone(),
-        register.clone(),
-    ));
-    // The work on recordings reads its settings through `Confirmed`, so that an edit of the file deletes no further
-    // recordings before the operator has confirmed it.
-    let rules = confirmed.clone();
     let backup = Arc::<restore::Facts>::default();
     let recordings = Arc::new(Sessions::new(
-        local.handle.clone(),
-        local.node().name.clone(),
-        Arc::new(move || rules.settings()),
-        Arc::new(|part| tracing::error!(part, "restarting this part after a panic")),
-        RetentionInputs {
-            live: local.live.clone(),
-            peers: peers.clone(),
-            backup: backup.clone(),
-            confirmed,
-        },
+        local.clone(),
+        peers.clone(),
+        register.clone(),
+        backup.clone(),
     ));
     let parts = Sources {
         mounts: Arc::new(Mounts {
@@ -169,12 +156,8 @@ pub(crate) fn routes(parts: &Arc<Sources>, replacements: &Replacements) -> (Rout
     .add_service(HostServer::new(host.clone()))
     .add_service(MachineServer::new(host))
     .add_service(LocalFilesServer::new(parts.local_files.clone()))
-    .add_service(RetentionServer::new(RetentionService(RecordingsService(
-        parts.recordings.clone(),
-    ))))
-    .add_service(HoldsServer::new(RetentionService(RecordingsService(
-        parts.recordings.clone(),
-    ))))
+    .add_service(RetentionServer::from_arc(parts.recordings.clone()))
+    .add_service(HoldsServer::from_arc(parts.recordings.clone()))
     .add_service(SoftwareServer::new(software::SoftwareService {
         local: local.clone(),
         peers: peers.clone(),
@@ -211,7 +194,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, replacements: &Replacements) -> (Rout
         .add_service(WaitingOrdersServer::new(WaitingService::new(register.clone())))
         .add_service(FoundingServer::new(FoundingService(local.clone())))
         .add_service(holdfast_backup::service::server(&parts.register))
-        .add_service(RecordingsServer::new(RecordingsService(parts.recordings.clone())))
+        .add_service(RecordingsServer::from_arc(parts.recordings.clone()))
         .add_service(AgentServer::new(AgentService(parts.agent.clone())));
     // These services are only for other nodes.
     let port = both

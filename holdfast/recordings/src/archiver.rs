@@ -19,17 +19,19 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use holdfast_config::recordings::Archive as Settings;
 use holdfast_proto::recordings::{AuditPosition, FileRecord};
+use holdfast_system::clock::{boottime, boottime_ms, unix_ms};
 use holdfast_system::escape::escape;
 use holdfast_system::safe_path::{TooDeep, is_too_deep};
 use prost::Message as _;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
-use crate::active::{Active, Claim};
 use crate::archive::{self, Archive};
 use crate::catalog::{self, Listed};
 use crate::retention::{Expiry, Retention};
-use crate::{Error, File, IN_FLIGHT, Result};
+use crate::session::Session;
+use crate::work::Claim;
+use crate::{Error, File, IN_FLIGHT, Result, Volume as _};
 
 /// The number of files that are worked on at once. Each upload holds one part in memory.
 const PARALLEL: usize = 4;
@@ -56,8 +58,8 @@ fn may_be_restored(file: &File) -> bool {
 }
 
 /// Sets or clears a reported failure. A failure that follows another keeps the start time of the first.
-fn set_failure(reported: &mut Option<(String, u64)>, why: Option<String>, unix_ms: u64) {
-    let since = reported.take().map_or(unix_ms, |(_, since)| since);
+fn set_failure(reported: &mut Option<(String, u64)>, why: Option<String>) {
+    let since = reported.take().map_or_else(unix_ms, |(_, since)| since);
     *reported = why.map(|why| (why, since));
 }
 
@@ -70,9 +72,8 @@ pub async fn twice<T, E>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> Resu
     }
 }
 
-struct Archiver<'a, A, F> {
-    session: &'a A,
-    outlasts_node: F,
+struct Archiver<'a> {
+    session: &'a Session,
     settings: Settings,
     archive: RefCell<Option<Rc<Archive>>>,
     /// Lets only one loop at a time open the archive.
@@ -88,11 +89,9 @@ struct Archiver<'a, A, F> {
 }
 
 /// Runs all loops until the future is dropped. Accesses to the volume block, so this needs a thread of its own.
-/// `Archive::expire` describes `outlasts_node`.
-pub async fn run(session: &impl Active, settings: Settings, outlasts_node: impl AsyncFn(&Listed) -> Result<bool>) {
+pub async fn run(session: &Session, settings: Settings) {
     let archiver = Archiver {
         session,
-        outlasts_node,
         opening: tokio::sync::Mutex::default(),
         is_guest: Cell::default(),
         settings,
@@ -110,7 +109,7 @@ pub async fn run(session: &impl Active, settings: Settings, outlasts_node: impl 
     }
 }
 
-impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
+impl Archiver<'_> {
     /// Lets the other loops run, and then waits until no suspension or switchover is in progress.
     async fn wait_until_serving(&self) {
         yield_now().await;
@@ -134,9 +133,8 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
             self.is_guest.set(matches!(owned, Err(Error::NotOwner(_))));
             let failure = opened.as_ref().err().or(owned.as_ref().err());
             set_failure(
-                &mut session.work().report.lock().outage,
+                &mut session.work.report.lock().outage,
                 failure.map(|error| format!("{error:#}")),
-                session.unix_ms(),
             );
             let opened = opened?.succeeding(self.archive.borrow().as_deref());
             self.archive.replace(Some(Rc::new(opened)));
@@ -164,12 +162,12 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                 if !self.needs_index()? {
                     return Ok(None);
                 }
-                let _exclusive = session.work().indexing.write().await;
+                let _exclusive = session.work.indexing.write().await;
                 let (_, mut failures) = archive
                     .read_index(session, &async || self.wait_until_serving().await)
                     .await?;
                 let failure = failures.pop().map(|(_, error)| error.to_string());
-                session.work().report.lock().reindex_failure.clone_from(&failure);
+                session.work.report.lock().reindex_failure.clone_from(&failure);
                 Ok::<_, Error>(failure)
             };
             let pause = match read.await {
@@ -179,7 +177,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                     std::mem::replace(&mut retry_after, doubled)
                 }
                 Err(error) => {
-                    session.work().report.lock().reindex_failure = Some(error.to_string());
+                    session.work.report.lock().reindex_failure = Some(error.to_string());
                     self.has_failed.set(true);
                     CHECK_EVERY
                 }
@@ -187,7 +185,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
             // This is set after a failure too, because uploading the restored files twice is better than never
             // uploading them.
             self.has_read_index.set(true);
-            session.work().backlog.lock().resume();
+            session.work.backlog.lock().resume();
             sleep(pause).await;
         }
     }
@@ -197,18 +195,18 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
     async fn watch(&self) {
         let session = self.session;
         // The first renewal waits for a whole period, so that a cluster is ahead of a copy that has started later.
-        let mut renewal_due = session.boottime() + RENEW_EVERY;
+        let mut renewal_due = boottime() + RENEW_EVERY;
         loop {
             self.wait_until_serving().await;
             if let Ok(archive) = self.archive().await {
                 // Opening the archive again brings the status up to date.
                 let is_owned = archive.confirm_owner(session).await.is_ok();
-                if !is_owned || session.work().report.lock().outage.is_some() {
+                if !is_owned || session.work.report.lock().outage.is_some() {
                     self.has_failed.set(true);
                 }
-                let is_wanted = || session.work().is_renewal_wanted.swap(false, Ordering::Relaxed);
-                if is_owned && (is_wanted() || archive.has_new_server(session) || session.boottime() >= renewal_due) {
-                    renewal_due = session.boottime() + RENEW_EVERY;
+                let is_wanted = || session.work.is_renewal_wanted.swap(false, Ordering::Relaxed);
+                if is_owned && (is_wanted() || archive.has_new_server(session) || boottime() >= renewal_due) {
+                    renewal_due = boottime() + RENEW_EVERY;
                     if let Err(error) = archive.renew_ownership(session).await {
                         tracing::warn!(%error, "cannot renew the ownership of the archive; retrying later");
                     }
@@ -239,15 +237,15 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                 sleep(IDLE).await;
                 continue;
             }
-            let next = session.work().backlog.lock().take(session.boottime_ms());
+            let next = session.work.backlog.lock().take(boottime_ms());
             let Some(ino) = next else {
                 sleep(IDLE).await;
                 continue;
             };
             // `take` has claimed the file, and this guard releases it.
-            let claim = Claim(session.work(), ino);
+            let claim = Claim(&session.work, ino);
             match self.upload(ino).await {
-                Ok(sent) => session.work().backlog.lock().finished(ino, sent),
+                Ok(sent) => session.work.backlog.lock().finished(ino, sent),
                 // The file stays in the backlog, so it is tried again.
                 Err(Error::Changed) => sleep(IDLE).await,
                 // `watch` reports this, and the file waits for a takeover.
@@ -258,21 +256,16 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                 // Status names the file. The archive has not failed, so the other files need not wait.
                 Err(error @ (Error::TooSparse | Error::TooDeep(_))) => {
                     let why = self.describe(ino, &error);
-                    session
-                        .work()
-                        .backlog
-                        .lock()
-                        .failed(ino, why, session.boottime_ms(), session.unix_ms());
+                    session.work.backlog.lock().failed(ino, why, boottime_ms(), unix_ms());
                 }
                 Err(error) => {
                     self.has_failed.set(true);
                     let why = self.describe(ino, &error);
-                    let is_first = session.work().backlog.lock().failed(
-                        ino,
-                        why.clone(),
-                        session.boottime_ms(),
-                        session.unix_ms(),
-                    );
+                    let is_first = session
+                        .work
+                        .backlog
+                        .lock()
+                        .failed(ino, why.clone(), boottime_ms(), unix_ms());
                     if is_first && session.is_serving() {
                         tracing::warn!(why, "cannot archive a recording; retrying");
                     }
@@ -287,7 +280,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
     async fn upload(&self, ino: u64) -> Result<Option<u64>> {
         let session = self.session;
         let archive = self.archive().await?;
-        let _shared = session.work().catalog.read().await;
+        let _shared = session.work.catalog.read().await;
         let Some(details) = session.prepare_upload(ino)? else {
             return Ok(None);
         };
@@ -300,21 +293,21 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
         }
         // Until the index has been read, a restored file cannot be matched with its copy and would be sent again.
         if may_be_restored(&file) && !self.has_read_index.get() && self.needs_index()? {
-            session.work().backlog.lock().postpone(ino);
+            session.work.backlog.lock().postpone(ino);
             return Ok(None);
         }
         let is_sent = archive
             .upload(session, &file, details, &async |bytes| self.pace(bytes).await)
             .await?;
         if is_sent {
-            session.work().report.lock().last_upload_unix_ms = session.unix_ms();
+            session.work.report.lock().last_upload_unix_ms = unix_ms();
         }
         Ok(is_sent.then_some(file.attributes.size))
     }
 
     /// Waits for as long as sending `bytes` takes at the configured rate. All uploads share that rate.
     async fn pace(&self, bytes: u64) {
-        let now = self.session.boottime();
+        let now = boottime();
         let until = self.paced_until.get().max(now) + Duration::from_secs_f64(bytes as f64 / self.settings.rate as f64);
         self.paced_until.set(until);
         sleep(until - now).await;
@@ -350,9 +343,9 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                 misdated += u64::from(outcome == Ok(Expiry::Misdated));
                 failure = outcome.err().or(failure);
             }
-            let mut report = self.session.work().report.lock();
+            let mut report = self.session.work.report.lock();
             (report.protected_files, report.misdated_files) = (protected, misdated);
-            set_failure(&mut report.expiry_failure, failure, self.session.unix_ms());
+            set_failure(&mut report.expiry_failure, failure);
         }
     }
 
@@ -368,21 +361,22 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
             .archive
             .borrow()
             .clone()
-            .filter(|_| session.work().report.lock().outage.is_none());
-        let _shared = session.work().catalog.read().await;
-        let (Some(archive), Some(_claim)) = (archive, Claim::try_new(session.work(), ino)) else {
+            .filter(|_| session.work.report.lock().outage.is_none());
+        let _shared = session.work.catalog.read().await;
+        let (Some(archive), Some(_claim)) = (archive, Claim::try_new(&session.work, ino)) else {
             return Ok(Expiry::Stays);
         };
-        let expiry = archive.expire(session, retention, ino, &self.outlasts_node).await?;
+        let outlasts_node = async |listed: &Listed| session.inputs.sharing.outlasts_node(&self.settings, listed).await;
+        let expiry = archive.expire(session, retention, ino, &outlasts_node).await?;
         if expiry == Expiry::CopyMissing
             && let Some(file) = session.file(ino)?
         {
             tracing::warn!(ino, "an archived copy is missing or corrupt; uploading it again");
             session
-                .work()
+                .work
                 .backlog
                 .lock()
-                .add(ino, file.attributes.size, session.boottime_ms());
+                .add(ino, file.attributes.size, boottime_ms());
         }
         Ok(expiry)
     }
@@ -395,9 +389,9 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
             self.wait_until_serving().await;
             let audit = async {
                 self.audit_flagged().await?;
-                if session.boottime() >= full_audit_due {
+                if boottime() >= full_audit_due {
                     let copies = self.audit_all_copies().await?;
-                    full_audit_due = session.boottime() + CHECK_EVERY.saturating_mul(copies).min(AUDIT_PAUSE_MAX);
+                    full_audit_due = boottime() + CHECK_EVERY.saturating_mul(copies).min(AUDIT_PAUSE_MAX);
                 }
                 Ok(())
             };
@@ -411,8 +405,8 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
             sleep(CHECK_EVERY).await;
             // Wait for the next full audit, or until copies have moved and their index entries need the new paths.
             let _ = timeout(
-                full_audit_due.saturating_sub(session.boottime()),
-                session.work().copies_moved.notified(),
+                full_audit_due.saturating_sub(boottime()),
+                session.work.copies_moved.notified(),
             )
             .await;
         }
@@ -442,26 +436,26 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
             .filter(|position| position.archive == archive)
             .map(|position| position.key);
         let mut copies = if from.is_some() { u32::MAX } else { 0 };
-        let mut saved_at = session.boottime();
+        let mut saved_at = boottime();
         let save_position = |key| {
             copies = copies.saturating_add(1);
-            if session.boottime() < saved_at + SAVE_POSITION_EVERY {
+            if boottime() < saved_at + SAVE_POSITION_EVERY {
                 return Ok(());
             }
-            saved_at = session.boottime();
+            saved_at = boottime();
             let archive = archive.clone();
             session.commit(
                 None,
                 vec![catalog::put(AUDIT_POSITION, &AuditPosition { archive, key })],
             )
         };
-        let began_unix_ms = session.unix_ms();
+        let began_unix_ms = unix_ms();
         self.audit_after(from.unwrap_or_default(), |_| true, save_position)
             .await?;
 
         // A failure from before this audit did not happen again, so it is no longer reported.
         session
-            .work()
+            .work
             .report
             .lock()
             .audit_failure
@@ -492,7 +486,7 @@ impl<A: Active, F: AsyncFn(&Listed) -> Result<bool>> Archiver<'_, A, F> {
                     archive.confirm().await?;
                     let why = format!("the copy of {} cannot be checked: {error:#}", escape(&listed.path));
                     tracing::warn!("{why}");
-                    self.session.work().report.lock().audit_failure = Some((why, self.session.unix_ms()));
+                    self.session.work.report.lock().audit_failure = Some((why, unix_ms()));
                 }
             }
             Ok::<_, Error>(listed.key)

@@ -38,7 +38,6 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
 
-pub mod active;
 pub mod archive;
 pub mod archiver;
 mod audit;
@@ -64,10 +63,12 @@ pub mod retention;
 mod rules;
 pub mod service;
 pub mod session;
+mod sharing;
 pub mod store;
 mod upload;
 mod volume;
 pub mod watch;
+mod work;
 
 pub use error::{Error, Result};
 pub use names::{hex, is_within};

@@ -26,8 +26,8 @@ use holdfast_proto::recordings::recordings_client::RecordingsClient;
 use holdfast_proto::recordings::retention_client::RetentionClient;
 use holdfast_proto::recordings::{HoldRequest, Item, ListRequest, PurgeRequest, ReindexRequest, RepairRequest, State};
 use holdfast_system::escape;
-use tonic::Streaming;
 use tonic::transport::Channel;
+use tonic::{Response, Status, Streaming};
 
 use holdfast_cluster::terminal::output::{Reader, complain, print};
 use holdfast_cluster::terminal::target::{Target, block_on};
@@ -60,6 +60,42 @@ pub struct Hold {
     target: Target,
 }
 
+#[derive(Args)]
+pub struct Repair {
+    /// Files or directories on the mount of the active node [default: the whole mount]
+    #[arg(value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// Only show what would be changed
+    #[arg(long)]
+    dry_run: bool,
+    /// Write the original headers back
+    #[arg(long, requires = "paths")]
+    undo: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Args)]
+pub struct Purge {
+    /// Files or directories on the mount of the active node; they need not exist any more
+    #[arg(value_name = "PATH", required = true)]
+    paths: Vec<PathBuf>,
+    /// Remove them
+    #[arg(long)]
+    yes: bool,
+    /// Remove only the content with this id, as `holdfast recordings list --all` shows it
+    #[arg(long, conflicts_with = "all")]
+    id: Option<String>,
+    /// If several recordings have had the name: all of them
+    #[arg(long)]
+    all: bool,
+    /// Leave the copies in earlier archives that cannot be reached, and those that an unreadable index hides
+    #[arg(long)]
+    forget_unreachable: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
 #[derive(Subcommand)]
 pub enum Recordings {
     /// Show the size, duration, state and seal of each recording, and the kept versions
@@ -87,19 +123,7 @@ pub enum Recordings {
 Examples:
   holdfast recordings repair
   holdfast recordings repair /srv/holdfast/recordings/call.wav")]
-    Repair {
-        /// Files or directories on the mount of the active node [default: the whole mount]
-        #[arg(value_name = "PATH")]
-        paths: Vec<PathBuf>,
-        /// Only show what would be changed
-        #[arg(long)]
-        dry_run: bool,
-        /// Write the original headers back
-        #[arg(long, requires = "paths")]
-        undo: bool,
-        #[command(flatten)]
-        target: Target,
-    },
+    Repair(Repair),
     /// Bring back the kept version or the archived copy of a recording
     ///
     /// No content is overwritten. If the file exists and is not empty, or is open, the content is restored next to it as
@@ -118,25 +142,7 @@ Examples:
     ///
     /// It removes and reports one recording at a time. Ctrl-C ends it after the one that it has begun.
     #[command(after_help = "Example:\n  holdfast recordings purge --yes /srv/holdfast/recordings/call.wav")]
-    Purge {
-        /// Files or directories on the mount of the active node; they need not exist any more
-        #[arg(value_name = "PATH", required = true)]
-        paths: Vec<PathBuf>,
-        /// Remove them
-        #[arg(long)]
-        yes: bool,
-        /// Remove only the content with this id, as `holdfast recordings list --all` shows it
-        #[arg(long, conflicts_with = "all")]
-        id: Option<String>,
-        /// If several recordings have had the name: all of them
-        #[arg(long)]
-        all: bool,
-        /// Leave the copies in earlier archives that cannot be reached, and those that an unreadable index hides
-        #[arg(long)]
-        forget_unreachable: bool,
-        #[command(flatten)]
-        target: Target,
-    },
+    Purge(Purge),
     /// Put recordings under a legal hold, so that Holdfast deletes nothing of them
     ///
     /// A hold needs an archived copy, and follows its recording through renames and restores. For a directory, it covers the
@@ -171,36 +177,9 @@ impl Recordings {
             match self {
                 Self::List(selection) => list(&selection, false, false).await,
                 Self::Verify { selection, archive } => list(&selection, true, archive).await,
-                Self::Repair {
-                    paths,
-                    dry_run,
-                    undo,
-                    target,
-                } => repair(&Active::connect(&target).await?, &paths, dry_run, undo).await,
+                Self::Repair(arguments) => repair(arguments).await,
                 Self::Restore(restore) => restore.run().await,
-                Self::Purge {
-                    paths,
-                    yes,
-                    id,
-                    all,
-                    forget_unreachable,
-                    target,
-                } => {
-                    let active = Active::connect(&target).await?;
-                    let paths = active.all_relative(&paths)?;
-                    let dry_run = !yes;
-                    purge(
-                        &active,
-                        PurgeRequest {
-                            paths,
-                            dry_run,
-                            forget_unreachable,
-                            id,
-                            all,
-                        },
-                    )
-                    .await
-                }
+                Self::Purge(arguments) => purge(arguments).await,
                 Self::Hold(arguments) => hold(arguments, false).await,
                 Self::Release(arguments) => hold(arguments, true).await,
                 Self::Retention(retention) => Ok(with_questions(move || retention.run()).await),
@@ -299,12 +278,13 @@ impl Active {
 
     /// Returns the next message of a stream. There is no time limit, because one file may take long to read.
     async fn next<T>(&self, stream: &mut Streaming<T>) -> Result<Option<T>> {
-        let message = async { stream.message().await.map(tonic::Response::new) };
+        let message = async { stream.message().await.map(Response::new) };
         self.daemon.answer(std::time::Duration::MAX, message).await
     }
 
-    async fn list(&self, request: ListRequest) -> Result<Streaming<Item>> {
-        self.daemon.answer(ANSWER_WITHIN, self.client().list(request)).await
+    /// Awaits the beginning of the answer to a call.
+    async fn call<T>(&self, call: impl Future<Output = std::result::Result<Response<T>, Status>>) -> Result<T> {
+        self.daemon.answer(ANSWER_WITHIN, call).await
     }
 
     /// Prints the item's failure, and returns true if it has one.
@@ -324,7 +304,7 @@ async fn list(selection: &Selection, verify: bool, verify_archive: bool) -> Resu
         verify_archive,
         earlier: selection.all,
     };
-    let mut items = active.list(request).await?;
+    let mut items = active.call(active.client().list(request)).await?;
     let mut listing = Listing::new(selection.json, verify);
     let mut is_intact = true;
     while let Some(item) = active.next(&mut items).await? {
@@ -342,17 +322,16 @@ async fn list(selection: &Selection, verify: bool, verify_archive: bool) -> Resu
     Ok(is_intact)
 }
 
-async fn repair(active: &Active, paths: &[PathBuf], dry_run: bool, undo: bool) -> Result<bool> {
-    let paths = active.all_relative(paths)?;
+async fn repair(arguments: Repair) -> Result<bool> {
+    let Repair { dry_run, undo, .. } = arguments;
+    let active = Active::connect(&arguments.target).await?;
+    let paths = active.all_relative(&arguments.paths)?;
     let request = RepairRequest {
         paths: paths.clone(),
         dry_run,
         undo,
     };
-    let mut items = active
-        .daemon
-        .answer(ANSWER_WITHIN, active.client().repair(request))
-        .await?;
+    let mut items = active.call(active.client().repair(request)).await?;
     let (done, summary) = match (undo, dry_run) {
         (false, false) => ("repaired and sealed", "Repaired"),
         (false, true) => ("would be repaired", "Would repair"),
@@ -397,11 +376,7 @@ async fn hold(Hold { paths, reason, target }: Hold, release: bool) -> Result<boo
         release,
     };
     let mut items = active
-        .daemon
-        .answer(
-            ANSWER_WITHIN,
-            RetentionClient::new(active.daemon.channel()).hold(request),
-        )
+        .call(RetentionClient::new(active.daemon.channel()).hold(request))
         .await?;
     let mut changed = 0;
     let mut still_held = 0;
@@ -426,10 +401,8 @@ async fn hold(Hold { paths, reason, target }: Hold, release: bool) -> Result<boo
 }
 
 async fn reindex(active: &Active, new_archive: bool) -> Result<bool> {
-    let mut client = active.client();
     let mut answers = active
-        .daemon
-        .answer(ANSWER_WITHIN, client.reindex(ReindexRequest { new_archive }))
+        .call(active.client().reindex(ReindexRequest { new_archive }))
         .await?;
     let answer = active
         .next(&mut answers)
@@ -445,12 +418,17 @@ async fn reindex(active: &Active, new_archive: bool) -> Result<bool> {
     Ok(answer.failures.is_empty())
 }
 
-async fn purge(active: &Active, request: PurgeRequest) -> Result<bool> {
-    let yes = !request.dry_run;
-    let mut items = active
-        .daemon
-        .answer(ANSWER_WITHIN, active.client().purge(request))
-        .await?;
+async fn purge(arguments: Purge) -> Result<bool> {
+    let active = Active::connect(&arguments.target).await?;
+    let yes = arguments.yes;
+    let request = PurgeRequest {
+        paths: active.all_relative(&arguments.paths)?,
+        dry_run: !yes,
+        forget_unreachable: arguments.forget_unreachable,
+        id: arguments.id,
+        all: arguments.all,
+    };
+    let mut items = active.call(active.client().purge(request)).await?;
     let verb = if yes { "removed" } else { "would remove" };
     let mut has_succeeded = true;
     let mut is_refused = false;

@@ -11,7 +11,6 @@ use crate::commands::new_file::{NewFile, create_parents, guess_access};
 use crate::is_within;
 use bytes::Bytes;
 use clap::Args;
-use holdfast_cluster::client::ANSWER_WITHIN;
 use holdfast_cluster::error::{Error, Result};
 use holdfast_proto::recordings::{FetchRequest, Item, ListRequest, State};
 use holdfast_storage::error::chain;
@@ -126,7 +125,7 @@ impl Restore {
                 earlier: self.id.is_some() || !active.absolute(path).is_dir(),
                 ..ListRequest::default()
             };
-            let mut items = active.list(request).await?;
+            let mut items = active.call(active.client().list(request)).await?;
             while let Some(item) = active.next(&mut items).await? {
                 if item.state() == State::Unspecified {
                     continue;
@@ -207,10 +206,7 @@ impl Restore {
             id: item.id.clone(),
             ..FetchRequest::default()
         };
-        let mut pieces = active
-            .daemon
-            .answer(ANSWER_WITHIN, active.client().fetch(request))
-            .await?;
+        let mut pieces = active.call(active.client().fetch(request)).await?;
         while let Some(piece) = active.next(&mut pieces).await? {
             new.write(&piece.data).map_err(failed)?;
         }
@@ -259,11 +255,7 @@ async fn report(active: &Active, mut further_paths: Vec<Bytes>) {
         further_paths,
         ..FetchRequest::default()
     };
-    if let Ok(mut done) = active
-        .daemon
-        .answer(ANSWER_WITHIN, active.client().restored(request))
-        .await
-    {
+    if let Ok(mut done) = active.call(active.client().restored(request)).await {
         let _ = active.next(&mut done).await;
     }
 }

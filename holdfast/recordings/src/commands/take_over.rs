@@ -2,7 +2,6 @@
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use holdfast_cluster::client::ANSWER_WITHIN;
 use holdfast_proto::recordings::TakeOverRequest;
 use holdfast_proto::recordings::retention_client::RetentionClient;
 use holdfast_system::escape::printable;
@@ -70,7 +69,7 @@ fn request(target: &Target, request: TakeOverRequest) -> Result<String> {
     target::run(async {
         let active = Active::connect(target).await?;
         let mut client = RetentionClient::new(active.daemon.channel());
-        let mut answers = active.daemon.answer(ANSWER_WITHIN, client.take_over(request)).await?;
+        let mut answers = active.call(client.take_over(request)).await?;
         let answer = active.next(&mut answers).await?;
         Ok(answer.context("the daemon's answer is empty")?.other_owner)
     })

@@ -3,7 +3,6 @@
 //! A legal hold keeps a recording from being deleted. Without this list, a restored cluster could delete a recording
 //! that is under a hold. `crate::carried` has the rules.
 
-use crate::active::Active as _;
 use crate::session::Session;
 use crate::{Volume as _, carried, policy};
 use anyhow::Result;
@@ -11,20 +10,20 @@ use holdfast_proto::backups::holds_server::Holds;
 use holdfast_proto::backups::{CarriedList, ExportRequest, ImportRequest, Imported};
 use tonic::{Request, Response, Status};
 
+use super::Sessions;
 use super::purge::{REINDEX_WITHIN, await_index};
-use super::retention::RetentionService;
 use crate::service::grpc::{Answers, send};
 
 #[tonic::async_trait]
-impl Holds for RetentionService {
+impl Holds for Sessions {
     type ExportStream = Answers<CarriedList>;
     type ImportStream = Answers<Imported>;
 
     async fn export(&self, request: Request<ExportRequest>) -> Result<Response<Answers<CarriedList>>, Status> {
         self.admit(&request)?;
-        self.0.answer(move |session, sender| async move {
-            for part in carried::split(&carried::export(&*session, session.settings().archive.is_some())?) {
-                send(&sender, part).await?;
+        self.answer(async move |session, sender| {
+            for part in carried::split(&carried::export(session, session.settings().archive.is_some())?) {
+                send(sender, part).await?;
             }
             Ok(())
         })
@@ -33,8 +32,7 @@ impl Holds for RetentionService {
     async fn import(&self, request: Request<ImportRequest>) -> Result<Response<Answers<Imported>>, Status> {
         self.admit(&request)?;
         let request = request.into_inner();
-        self.0
-            .answer(move |session, sender| async move { send(&sender, import(&session, request).await?).await })
+        self.answer(async move |session, sender| send(sender, import(session, request).await?).await)
     }
 }
 
@@ -57,7 +55,7 @@ async fn import(session: &Session, request: ImportRequest) -> Result<Imported> {
         policy::note_lost_holds(session)?;
     }
     // The lock keeps a purge from removing a recording while the list is applied.
-    let _shared = session.work().catalog.read().await;
+    let _shared = session.work.catalog.read().await;
     carried::apply_to_catalog(session)?;
     session.sync()?;
     Ok(answer)

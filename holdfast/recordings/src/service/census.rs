@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::active::Active as _;
 use crate::archive::holds;
 use crate::session::Session;
 use crate::{Volume as _, catalog};
 use anyhow::Result;
 use bytes::Bytes;
 use holdfast_proto::control::ArchiveCensus;
+use holdfast_system::clock::boottime;
 use holdfast_system::safe_path::TooDeep;
 
 /// The pause between two counts is this many times as long as the last count took, which limits the CPU usage.
@@ -23,7 +23,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 pub(super) async fn run(session: &Session) {
     let mut reported = None;
     loop {
-        let (began, settings) = (session.boottime(), session.settings().archive);
+        let (began, settings) = (boottime(), session.settings().archive);
         let mut factor = PAUSE_FACTOR_WHILE_EMPTY;
         // An error is ignored here, because `run_upkeep` reports a store that cannot be read. A count is discarded if
         // the archive's settings have changed meanwhile.
@@ -33,9 +33,9 @@ pub(super) async fn run(session: &Session) {
             if census.covered_files > 0 && census.archived_files > 0 {
                 factor = PAUSE_FACTOR;
             }
-            session.work().report.lock().census = Some(census);
+            session.work.report.lock().census = Some(census);
         }
-        tokio::time::sleep(((session.boottime() - began) * factor).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        tokio::time::sleep(((boottime() - began) * factor).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }
 

@@ -6,11 +6,9 @@
 
 use std::collections::BTreeSet;
 use std::mem::discriminant;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::active::Active as _;
 use crate::archiver::twice;
 use crate::policy::{self, Deadline, Permit, Timekeeper};
 use crate::purge::{Outcome, Purge, Stuck, Survey};
@@ -20,10 +18,8 @@ use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use holdfast_health::status::words;
 use holdfast_proto::recordings::ExpiryPolicy;
+use holdfast_system::clock::boottime_ms;
 use holdfast_system::escape::escape;
-
-use holdfast_cluster::node::live::Live;
-use holdfast_cluster::node::peers::Peers;
 
 const TICK: Duration = Duration::from_secs(1);
 /// The longest interval between two rounds. Rounds are rare because each round and each batch reads the whole catalog.
@@ -34,27 +30,14 @@ const BATCH: usize = 5000;
 /// Expiry pauses while a peer's wall clock differs from this node's by more than this.
 const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
-/// The parts of the daemon that expiry and legal holds consult: the configuration, the peers' status, whether a restore
-/// is running, and the confirmed deletion rules.
-#[derive(Clone)]
-pub struct RetentionInputs {
-    pub live: Arc<Live>,
-    pub peers: Arc<Peers>,
-    pub backup: Arc<holdfast_cluster::node::restore::Facts>,
-    pub confirmed: Arc<super::Confirmed>,
-}
-
-impl RetentionInputs {
-    /// Fails if the wall clock of an answering peer differs too much from this node's.
-    pub(super) fn ensure_clocks_agree(&self) -> Result<()> {
-        let state = self.peers.state();
-        for (peer, heard) in state.peers.iter().filter(|(peer, _)| !state.silent.contains_key(*peer)) {
-            let is_skewed =
-                heard.status.unix_ms > 0 && heard.unix_ms.abs_diff(heard.status.unix_ms) > CLOCK_SKEW_MS_MAX;
-            ensure!(!is_skewed, "the clock of {peer} differs from the active node's");
-        }
-        Ok(())
+/// Fails if the wall clock of an answering peer differs too much from this node's.
+pub(super) fn ensure_clocks_agree(session: &Session) -> Result<()> {
+    let state = session.inputs.peers.state();
+    for (peer, heard) in state.peers.iter().filter(|(peer, _)| !state.silent.contains_key(*peer)) {
+        let is_skewed = heard.status.unix_ms > 0 && heard.unix_ms.abs_diff(heard.status.unix_ms) > CLOCK_SKEW_MS_MAX;
+        ensure!(!is_skewed, "the clock of {peer} differs from the active node's");
     }
+    Ok(())
 }
 
 /// Returns the expiry policy that the settings ask for, if any.
@@ -88,43 +71,39 @@ pub(super) fn describe_stuck(stuck: &[Stuck]) -> Vec<String> {
 /// The state of the expiry during one period as the active node.
 struct Expirer<'a> {
     session: &'a Session,
-    inputs: &'a RetentionInputs,
     timekeeper: Timekeeper,
     /// The paths of the expired recordings that the last round could not delete.
     stuck: BTreeSet<Bytes>,
 }
 
 /// Runs rounds of expiry until the future is dropped, and keeps the last failure for status.
-pub(super) async fn run(session: &Session, inputs: &RetentionInputs) {
-    let (mut expirer, mut due_ms) = (
-        Expirer {
-            session,
-            inputs,
-            timekeeper: Timekeeper::default(),
-            stuck: BTreeSet::new(),
-        },
-        0,
-    );
+pub(super) async fn run(session: &Session) {
+    let mut expirer = Expirer {
+        session,
+        timekeeper: Timekeeper::default(),
+        stuck: BTreeSet::new(),
+    };
+    let mut due_ms = 0;
     let mut last_policy = ExpiryPolicy::default();
     let report_failure = |error: Option<anyhow::Error>| {
-        session.work().report.lock().retention_failure = error.map(|error| format!("{error:#}"));
+        session.work.report.lock().retention_failure = error.map(|error| format!("{error:#}"));
     };
     loop {
         tokio::time::sleep(TICK).await;
         if !session.is_serving() {
             continue;
         }
-        inputs.confirmed.follow_file();
+        session.inputs.confirmed.follow_file();
         match expirer.permit() {
             // A round runs when it is due, and at once if the policy deletes more than that of the last round.
-            Ok(Some((policy, until))) if session.boottime_ms() >= due_ms || !policy::covers(&last_policy, &policy) => {
+            Ok(Some((policy, until))) if boottime_ms() >= due_ms || !policy::covers(&last_policy, &policy) => {
                 last_policy.clone_from(&policy);
                 // This is the first round since the start or a pause, so the reason for that pause is over.
                 if due_ms == 0 {
                     report_failure(None);
                 }
                 let failure = twice(async || expirer.round(&policy, until).await).await.err();
-                due_ms = session.boottime_ms()
+                due_ms = boottime_ms()
                     + (policy.period_ms / 20).min(if failure.is_some() {
                         RETRY_MS_MAX
                     } else {
@@ -147,10 +126,7 @@ impl Expirer<'_> {
     /// for a reason that needs no report. An error means that it is paused for a reason that must be reported.
     fn permit(&mut self) -> Result<Option<(ExpiryPolicy, u64)>> {
         let (session, wanted) = (self.session, configured_policy(self.session)?);
-        match self
-            .timekeeper
-            .permit(session, wanted.as_ref(), session.boottime_ms())?
-        {
+        match self.timekeeper.permit(session, wanted.as_ref(), boottime_ms())? {
             Permit::Off => Ok(None),
             Permit::NotIndexed => bail!("the archive's index has not been read completely"),
             Permit::Unconfirmed if policy::may_lack_holds(session)? => {
@@ -161,16 +137,18 @@ impl Expirer<'_> {
                 "the clock has jumped by {}, or no node was active for that long",
                 words::duration(ahead_ms.unsigned_abs() / 1000)
             ),
-            Permit::Until(_) if !session.is_serving() || self.inputs.backup.is_restoring.load(Ordering::Relaxed) => {
+            Permit::Until(_)
+                if !session.is_serving() || session.inputs.restore.is_restoring.load(Ordering::Relaxed) =>
+            {
                 Ok(None)
             }
-            Permit::Until(until) => self.inputs.ensure_clocks_agree().map(|()| wanted.zip(Some(until))),
+            Permit::Until(until) => ensure_clocks_agree(session).map(|()| wanted.zip(Some(until))),
         }
     }
 
     /// Purges all recordings that were first uploaded up to the time `until`. Fails if an expired recording stays.
     async fn round(&mut self, policy: &ExpiryPolicy, until: u64) -> Result<()> {
-        let (session, work) = (self.session, self.session.work());
+        let (session, work) = (self.session, &self.session.work);
         let (deadline, mut survey) = (Deadline::new(policy, until), Survey::default());
         loop {
             // A purge must know all archived copies, so no reindex may run until this batch has been removed.
@@ -211,7 +189,7 @@ impl Expirer<'_> {
     /// Purges one batch of expired recordings. Returns false if it stopped early because the policy no longer allows
     /// the purge.
     async fn purge_batch(&mut self, policy: &ExpiryPolicy, mut purge: Purge, stuck: &mut Vec<Stuck>) -> Result<bool> {
-        let (session, work) = (self.session, self.session.work());
+        let (session, work) = (self.session, &self.session.work);
         let (archives, mut count) = (super::purge::archives(session, &purge).await?, 0_u64);
         let is_complete = loop {
             let _exclusive = work.catalog.write().await;

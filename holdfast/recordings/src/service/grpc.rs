@@ -10,7 +10,6 @@
 
 use std::sync::Arc;
 
-use crate::active::Active as _;
 use crate::archive::Archive;
 use crate::catalog::{self, Listed, copy_id};
 use crate::session::{Births, Outcome, Session, describe_copy, version_id};
@@ -33,8 +32,6 @@ use super::{Sessions, purge};
 /// The most messages of one call that wait for the client.
 const QUEUED_MAX: usize = 32;
 
-pub struct RecordingsService(pub Arc<Sessions>);
-
 /// The stream of messages with which a call answers.
 pub(super) type Answers<T> = BoxStream<'static, Result<T, Status>>;
 
@@ -47,16 +44,16 @@ pub(super) async fn send<T>(sender: &mpsc::Sender<T>, message: T) -> Result<()> 
 }
 
 /// Sends the items of a call, and notices a requested path that has none.
-struct Output {
-    sender: mpsc::Sender<Item>,
+struct Output<'a> {
+    sender: &'a mpsc::Sender<Item>,
     /// The number of items that were sent for the current path.
     count: u64,
 }
 
-impl Output {
+impl Output<'_> {
     async fn send(&mut self, item: Item) -> Result<()> {
         self.count += 1;
-        send(&self.sender, item).await
+        send(self.sender, item).await
     }
 
     /// Sends a failure for the directory below which a walk has left something out, if there is one.
@@ -86,7 +83,7 @@ impl Output {
             failure: failure.to_owned(),
             ..Item::default()
         };
-        send(&self.sender, item).await.map(|()| failure)
+        send(self.sender, item).await.map(|()| failure)
     }
 }
 
@@ -112,14 +109,14 @@ async fn verify(session: &Session, archive: &mut Option<Result<Archive, Error>>,
     }
 }
 
-impl RecordingsService {
+impl Sessions {
     /// Runs `work` on its own thread and returns the stream of its messages. The stream ends with an error unless
     /// `work` has succeeded.
-    pub(super) fn answer<T: Send + 'static, F: Future<Output = Result<()>>>(
+    pub(super) fn answer<T: Send + 'static>(
         &self,
-        work: impl FnOnce(Arc<Session>, mpsc::Sender<T>) -> F + Send + 'static,
+        work: impl AsyncFnOnce(&Session, &mpsc::Sender<T>) -> Result<()> + Send + 'static,
     ) -> Result<Response<Answers<T>>, Status> {
-        let running = self.0.running.lock();
+        let running = self.running.lock();
         let running = running
             .as_ref()
             .ok_or_else(|| Status::failed_precondition("this node is not active"))?;
@@ -127,7 +124,7 @@ impl RecordingsService {
         let (done, outcome) = oneshot::channel();
         let (session, weak_session) = (Arc::clone(&running.session), Arc::downgrade(&running.session));
         running.threads.run_once("recordings-command", async move || {
-            let _ = done.send(work(session, sender).await);
+            let _ = done.send(work(&session, &sender).await);
         });
         let is_active = move || weak_session.upgrade().is_some_and(|session| !session.has_ended());
         // If `work` never returns, it has either panicked or was cancelled at the end of the session.
@@ -147,10 +144,25 @@ impl RecordingsService {
                 .boxed(),
         ))
     }
+
+    /// Like `answer`, for a command that changes recordings. `verb` begins its summary in the event history.
+    pub(super) fn change<R: Send + 'static, T: Send + 'static>(
+        &self,
+        request: Request<R>,
+        verb: &'static str,
+        work: impl AsyncFnOnce(&Session, &R, &mpsc::Sender<T>, &Tally) -> Result<()> + Send + 'static,
+    ) -> Result<Response<Answers<T>>, Status> {
+        let tally = Tally::new(&request, verb);
+        let request = request.into_inner();
+        self.answer(async move |session, sender| {
+            let result = work(session, &request, sender, &tally).await;
+            tally.finish(result)
+        })
+    }
 }
 
 #[tonic::async_trait]
-impl Recordings for RecordingsService {
+impl Recordings for Sessions {
     type ListStream = Answers<Item>;
     type RepairStream = Answers<Item>;
     type PurgeStream = Answers<Item>;
@@ -160,61 +172,47 @@ impl Recordings for RecordingsService {
 
     async fn list(&self, request: Request<ListRequest>) -> Result<Response<Answers<Item>>, Status> {
         let request = request.into_inner();
-        self.answer(move |session, sender| async move {
+        self.answer(async move |session, sender| {
             let mut out = Output { sender, count: 0 };
             for path in &request.paths {
-                list(&session, &request, path, &mut out).await?;
-                out.end_path(&session, path).await?;
+                list(session, &request, path, &mut out).await?;
+                out.end_path(session, path).await?;
             }
             Ok(())
         })
     }
 
     async fn repair(&self, request: Request<RepairRequest>) -> Result<Response<Answers<Item>>, Status> {
-        let tally = Tally::new(&request, "changed");
-        let request = request.into_inner();
-        self.answer(move |session, sender| async move {
+        self.change(request, "changed", async |session, request, sender, tally| {
             let mut out = Output { sender, count: 0 };
-            let all = async {
-                for path in &request.paths {
-                    repair(&session, &request, path, &mut out, &tally).await?;
-                    tally.note_failure(out.end_path(&session, path).await?);
-                }
-                Ok(())
-            };
-            let result = all.await;
-            tally.finish(result)
+            for path in &request.paths {
+                repair(session, request, path, &mut out, tally).await?;
+                tally.note_failure(out.end_path(session, path).await?);
+            }
+            Ok(())
         })
     }
 
     async fn purge(&self, request: Request<PurgeRequest>) -> Result<Response<Answers<Item>>, Status> {
-        let tally = Tally::new(&request, "removed");
-        let request = request.into_inner();
-        self.answer(move |session, sender| async move {
-            let result = purge::purge(&session, &request, &sender, &tally).await;
-            tally.finish(result)
-        })
+        self.change(request, "removed", purge::purge)
     }
 
     async fn reindex(&self, request: Request<ReindexRequest>) -> Result<Response<Answers<Reindexed>>, Status> {
-        let tally = Tally::new(&request, "added");
-        let is_replaced = request.into_inner().new_archive;
-        self.answer(move |session, sender| async move {
-            let result = tokio::select! {
-                result = reindex(&session, is_replaced, &sender, &tally) => result,
+        self.change(request, "added", async |session, request, sender, tally| {
+            tokio::select! {
+                result = reindex(session, request.new_archive, sender, tally) => result,
                 () = sender.closed() => Err(anyhow!("the command was interrupted")),
-            };
-            tally.finish(result)
+            }
         })
     }
 
     /// Links files that were just restored from the archive to their archived copies again.
     async fn restored(&self, request: Request<FetchRequest>) -> Result<Response<Answers<Item>>, Status> {
         let request = request.into_inner();
-        self.answer(move |session, _| async move {
+        self.answer(async move |session, _| {
             for path in [request.path].iter().chain(&request.further_paths) {
                 // This lock keeps a purge or a legal hold from changing a recording meanwhile.
-                let _shared = session.work().catalog.read().await;
+                let _shared = session.work.catalog.read().await;
                 // The path may have no file, because the content may have been restored to another path.
                 let Some(found) = session.find(path)?.filter(|found| found.inode.is_file()) else {
                     continue;
@@ -227,12 +225,12 @@ impl Recordings for RecordingsService {
                     continue;
                 };
                 // A copy is matched by its hash, so the file needs a seal first.
-                if file.seal.is_none() && !catalog::at(&*session, path)?.is_empty() {
+                if file.seal.is_none() && !catalog::at(session, path)?.is_empty() {
                     session.seal(found.ino, &found.inode)?;
                 }
                 if let Some(file) = session.file(found.ino.0)? {
                     // The file takes over the copies of the recording from which it was restored.
-                    catalog::follow(&*session, &file)?;
+                    catalog::follow(session, &file)?;
                 }
             }
             Ok(())
@@ -241,19 +239,19 @@ impl Recordings for RecordingsService {
 
     async fn fetch(&self, request: Request<FetchRequest>) -> Result<Response<Answers<Piece>>, Status> {
         let request = request.into_inner();
-        self.answer(move |session, sender| async move {
+        self.answer(async move |session, sender| {
             // The id of a kept version (`version_id`) begins with `v`, unlike that of a copy (`copy_id`).
             if request.id.starts_with('v') {
-                fetch_version(&session, &request, &sender).await
+                fetch_version(session, &request, sender).await
             } else {
-                fetch_copy(&session, &request, &sender).await
+                fetch_copy(session, &request, sender).await
             }
         })
     }
 }
 
 /// Sends an item for each local file, archived copy and kept version at or below `path`, in that order.
-async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut Output) -> Result<()> {
+async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut Output<'_>) -> Result<()> {
     // Apply pending renames of directories first, so that the copies are listed under their current paths.
     session.follow_directories().await?;
     let mut archive = None;
@@ -308,13 +306,13 @@ async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut 
 /// address that has been used before.
 async fn reindex(session: &Session, is_replaced: bool, sender: &mpsc::Sender<Reindexed>, tally: &Tally) -> Result<()> {
     // A purge must know all copies, so none may run meanwhile.
-    let _no_purge = session.work().indexing.write().await;
+    let _no_purge = session.work.indexing.write().await;
     let archive = session.attach(is_replaced).await?;
     let (added, failures) = archive.read_index(session, &tokio::task::yield_now).await?;
     let failures = Vec::from_iter(failures.iter().map(|(name, error)| format!("{name}: {error}")));
     tally.changed.set(added);
     failures.iter().for_each(|failure| tally.note_failure(failure));
-    session.work().report.lock().reindex_failure = failures.first().cloned();
+    session.work.report.lock().reindex_failure = failures.first().cloned();
     send(sender, Reindexed { added, failures }).await
 }
 
@@ -323,7 +321,7 @@ async fn repair(
     session: &Session,
     request: &RepairRequest,
     path: &Bytes,
-    out: &mut Output,
+    out: &mut Output<'_>,
     tally: &Tally,
 ) -> Result<()> {
     let mut walk = session.walk(path)?;

@@ -1,49 +1,43 @@
 //! Starts the work on call recordings when this node becomes active, and ends it with the role.
 //!
-//! That work uploads recordings to the archive, deletes expired ones and answers `holdfast recordings`. The crate
-//! `holdfast-recordings` decides what is uploaded and deleted. A `Session` of the mount gives access to the files for
-//! one period as the active node.
+//! That work uploads recordings to the archive, deletes expired ones and answers `holdfast recordings`. A `Session`
+//! gives access to the files for one period as the active node.
 
 mod carried;
 mod census;
-mod confirmed;
 mod expiry;
-pub mod grpc;
+mod grpc;
 pub mod preview;
 mod problems;
 mod purge;
 mod retention;
-mod sharing;
 mod tally;
 mod threads;
 
-pub use self::grpc::RecordingsService;
 pub use crate::session::rules;
-pub use confirmed::Confirmed;
-pub use expiry::RetentionInputs;
 pub use preview::preview;
-pub use retention::RetentionService;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::active::Active as _;
 use crate::archiver;
-use crate::catalog::Listed;
-use crate::session::{ReadSettings, Session, Upkeep};
+use crate::session::{Confirmed, Inputs, Session, Upkeep};
+use crate::sharing::Sharing;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::Peers;
+use holdfast_cluster::node::restore;
 use holdfast_fuse_mount::recordings::Recordings;
 use holdfast_health::catalog::Problem;
 use holdfast_proto::control::{ArchiveCensus, Failover, RecordingsStatus};
 use holdfast_proto::recordings::Interruption;
-use holdfast_replicator::Handle;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::write::epoch::RoleEpoch;
 use holdfast_system::clock::unix_ms;
 use parking_lot::Mutex;
 
-use sharing::Sharing;
-use threads::{OnPanic, Threads};
+use threads::Threads;
 
 const TICK: Duration = Duration::from_millis(500);
 
@@ -54,35 +48,32 @@ struct Running {
     threads: Threads,
 }
 
-/// Holds the current session, if this node is active.
+/// Holds the current session, if this node is active. It implements the gRPC services `Recordings`, `Retention` and
+/// `Holds`.
 pub struct Sessions {
-    handle: Handle,
-    node_name: String,
-    settings: ReadSettings,
-    on_panic: OnPanic,
-    retention_inputs: RetentionInputs,
-    sharing: Sharing,
+    inputs: Arc<Inputs>,
     running: Mutex<Option<Running>>,
 }
 
 impl Sessions {
     pub fn new(
-        handle: Handle,
-        node_name: String,
-        settings: ReadSettings,
-        on_panic: OnPanic,
-        retention_inputs: RetentionInputs,
+        local: Arc<LocalNode>,
+        peers: Arc<Peers>,
+        register: Arc<Register>,
+        restore: Arc<restore::Facts>,
     ) -> Self {
-        Self {
-            handle,
-            node_name,
-            settings,
-            on_panic,
+        let inputs = Inputs {
+            confirmed: Confirmed::new(local.live.clone(), register),
             sharing: Sharing {
-                peers: Arc::clone(&retention_inputs.peers),
+                peers: peers.clone(),
                 control: tokio::runtime::Handle::current(),
             },
-            retention_inputs,
+            local,
+            peers,
+            restore,
+        };
+        Self {
+            inputs: Arc::new(inputs),
             running: Mutex::default(),
         }
     }
@@ -126,46 +117,36 @@ impl Sessions {
         // A session that is still running belongs to an earlier period.
         self.end();
         let Some(files) = files() else { return };
-        self.retention_inputs.confirmed.follow_file();
+        self.inputs.confirmed.follow_file();
         let failover = failover();
         let takeover = Interruption {
             term,
             unix_ms: (failover.as_ref()).map_or_else(unix_ms, |failover| failover.began_unix_ms),
             from: failover.map(|failover| failover.from).unwrap_or_default(),
-            to: self.node_name.clone(),
+            to: self.inputs.local.node().name.clone(),
         };
-        let peers = Arc::clone(&self.retention_inputs.peers);
-        let session = Arc::new(Session::new(
-            files,
-            self.handle.clone(),
-            Arc::clone(&self.settings),
-            Box::new(move || peers.mac_addresses()),
-            takeover,
-        ));
+        let session = Arc::new(Session::new(files, Arc::clone(&self.inputs), takeover));
         let running = Running {
             epoch: view.role_epoch,
             session: Arc::clone(&session),
-            threads: Threads::new(&self.on_panic),
+            threads: Threads::new(),
         };
         let expiry_session = Arc::clone(&session);
-        let retention_inputs = self.retention_inputs.clone();
-        running.threads.keep_running("expiry", async move || {
-            expiry::run(&expiry_session, &retention_inputs).await;
-        });
-        let on_panic = Arc::clone(&self.on_panic);
-        let sharing = self.sharing.clone();
-        running.threads.keep_running("recordings", async move || {
-            run_upkeep(&session, &on_panic, &sharing).await;
-        });
+        running
+            .threads
+            .keep_running("expiry", async move || expiry::run(&expiry_session).await);
+        running
+            .threads
+            .keep_running("recordings", async move || run_upkeep(&session).await);
         *self.running.lock() = Some(running);
     }
 
     /// Returns the state of the recordings and the archive for status, or `None` if this node has no session.
     pub fn status(&self) -> Option<RecordingsStatus> {
         let session = self.current()?;
-        let report = session.work().report.lock().clone();
+        let report = session.work.report.lock().clone();
         let archive = session.settings().archive;
-        let backlog = session.work().backlog.lock().status();
+        let backlog = session.work.backlog.lock().status();
         Some(RecordingsStatus {
             kept_versions: report.kept_versions,
             kept_bytes: report.kept_bytes,
@@ -184,31 +165,25 @@ impl Sessions {
     /// Returns the problems about recordings. `is_cleared` tells whether `holdfast clear` has acknowledged an event at
     /// the given wall time.
     pub fn problems(&self, is_cleared: impl Fn(u64) -> bool) -> Vec<Problem> {
-        let facts = self
-            .current()
-            .map(|session| problems::Facts::of(&*session, self.retention_inputs.confirmed.waiting_keys()));
+        let facts = self.current().map(|session| problems::Facts::of(&session));
         facts.map_or_else(Vec::new, |facts| problems::problems(facts, is_cleared))
     }
 }
 
 /// Runs the periodic maintenance of the recordings (`Upkeep`), and an archiver for the configured archive.
-async fn run_upkeep(session: &Arc<Session>, on_panic: &OnPanic, sharing: &Sharing) {
+async fn run_upkeep(session: &Arc<Session>) {
     let mut upkeep = Upkeep::new(Arc::clone(session));
-    let mut archiving = Threads::new(on_panic);
+    let mut archiving = Threads::new();
     let mut last_error = String::new();
     loop {
         upkeep.follow_settings(|archive| {
             // Dropping the previous group cancels the threads that work with the old settings.
-            archiving = Threads::new(on_panic);
+            archiving = Threads::new();
             if let Some(archive) = archive {
                 let census_session = Arc::clone(session);
                 let session = Arc::clone(session);
                 archiving.keep_running("archive-census", async move || census::run(&census_session).await);
-                let sharing = sharing.clone();
-                archiving.keep_running("archive", async move || {
-                    let outlasts_node = async |listed: &Listed| sharing.outlasts_node(&archive, listed).await;
-                    archiver::run(&*session, archive.clone(), outlasts_node).await;
-                });
+                archiving.keep_running("archive", async move || archiver::run(&session, archive.clone()).await);
             }
         });
         // An error is logged only if the node still serves after it, and only if it differs from the last one.

@@ -26,7 +26,7 @@ pub fn preview(sessions: &Sessions, settings: &Settings, force: bool, prepared: 
     let session = sessions.current();
     let settings = settings.clone();
     let mut checked = prepared.clone();
-    let threads = Threads::new(&sessions.on_panic);
+    let threads = Threads::new();
     let (done, outcome) = std::sync::mpsc::channel();
     threads.run_once("archive-check", async move || {
         check(session.as_deref(), &settings, force, &mut checked).await;

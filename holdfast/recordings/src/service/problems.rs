@@ -1,11 +1,13 @@
 //! Builds the problems about recordings and their archive, without I/O.
 
-use crate::active::{Active, MISSING_MAX, Report};
 use crate::catalog::path_in;
+use crate::session::Session;
+use crate::work::{MISSING_MAX, Report};
 use bytes::Bytes;
 use holdfast_config::recordings::Archive;
 use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::words;
+use holdfast_system::clock::unix_ms;
 use holdfast_system::escape::escape;
 
 /// A recording that has waited this long for the archive is a problem.
@@ -31,15 +33,16 @@ pub(super) struct Facts {
 }
 
 impl Facts {
-    pub(super) fn of(session: &impl Active, unconfirmed_keys: Option<String>) -> Self {
-        let work = session.work();
+    pub(super) fn of(session: &Session) -> Self {
+        let work = &session.work;
+        let unconfirmed_keys = session.inputs.confirmed.waiting_keys();
         let archive = session.settings().archive;
         let report = work.report.lock().clone();
         let waiting_files = work.backlog.lock().status().backlog_files;
         let upload_failure = work.backlog.lock().failure();
         let missing = work.missing.lock();
         Self {
-            now_unix_ms: session.unix_ms(),
+            now_unix_ms: unix_ms(),
             archive,
             report,
             waiting_files,

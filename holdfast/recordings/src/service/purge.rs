@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::active::Active as _;
 use crate::archive::{Archive, current, holds};
 use crate::prompts::Prompts;
 use crate::purge::{Choice, Outcome, Purge};
@@ -29,7 +28,7 @@ pub(super) async fn purge(
     sender: &mpsc::Sender<Item>,
     tally: &Tally,
 ) -> Result<()> {
-    let work = session.work();
+    let work = &session.work;
     // The purge must know all archived copies. Wait until the archive's index has been read, and keep a reindex from
     // running until the purge has ended.
     let _no_reindex = match request.dry_run {
@@ -96,7 +95,7 @@ pub(super) async fn purge(
 /// Waits until the archive's index has been read, unless `may_be_unread` is set. The returned guard prevents a reindex.
 pub(super) async fn await_index(session: &Session, may_be_unread: bool) -> Result<RwLockReadGuard<'_, ()>> {
     loop {
-        let guard = session.work().indexing.read().await;
+        let guard = session.work.indexing.read().await;
         let is_unread =
             session.settings().archive.is_some() && current(session)?.is_some_and(|known| !known.is_indexed);
         if !is_unread || may_be_unread {

@@ -6,27 +6,27 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::active::Active as _;
 use crate::hold::as_reason;
 use crate::policy::{self, Deadline};
 use crate::purge::{Edited, HoldEdit, Purge, Survey};
 use crate::session::Session;
-use crate::{Error, Volume as _, carried, catalog, deletions, is_within};
+use crate::{Error, Volume as _, carried, catalog, deletions, is_within, sharing};
 use anyhow::{Context as _, Result, ensure};
 use holdfast_proto::recordings::retention_server::Retention;
 use holdfast_proto::recordings::{
     DeletionsRequest, ExpiryPolicy, FindCopyRequest, FoundCopy, HoldRequest, Item, LegalHold, Piece, ReviewRequest,
     Reviewed, TakeOverRequest, TakenOver,
 };
+use holdfast_system::clock::boottime;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
-use super::expiry::{RetentionInputs, configured_policy, describe_stuck};
+use super::Sessions;
+use super::expiry::{configured_policy, describe_stuck, ensure_clocks_agree};
 use super::purge::{REINDEX_WITHIN, attach_as_owner, await_index};
-use super::sharing;
 use super::tally::Tally;
-use crate::service::grpc::{Answers, RecordingsService, send};
+use crate::service::grpc::{Answers, send};
 
 /// A legal hold waits this long for the upload of a call that has just ended.
 const UPLOAD_WITHIN: Duration = Duration::from_secs(15);
@@ -40,19 +40,15 @@ const REVIEW_BATCH: usize = 100_000;
 const NOT_INDEXED: &str =
     "the archive's index has not been read yet; run the command again later, or see `holdfast status`";
 
-/// Implements the gRPC services `Retention` and `Holds`, which peers may call too.
-pub struct RetentionService(pub RecordingsService);
-
-impl RetentionService {
-    /// Checks that the caller is a local program or a current peer, and returns what the handlers need.
-    pub(super) fn admit<T>(&self, request: &Request<T>) -> Result<RetentionInputs, Status> {
-        let inputs = &self.0.0.retention_inputs;
-        holdfast_cluster::node::peers::admit(&inputs.live, request).map(|()| inputs.clone())
+impl Sessions {
+    /// Checks that the caller is a local program or a current peer. Both may call `Retention` and `Holds`.
+    pub(super) fn admit<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        holdfast_cluster::node::peers::admit(&self.inputs.local.live, request)
     }
 }
 
 #[tonic::async_trait]
-impl Retention for RetentionService {
+impl Retention for Sessions {
     type HoldStream = Answers<Item>;
     type ReviewStream = Answers<Reviewed>;
     type DeletionsStream = Answers<Piece>;
@@ -60,41 +56,35 @@ impl Retention for RetentionService {
 
     async fn hold(&self, request: Request<HoldRequest>) -> Result<Response<Answers<Item>>, Status> {
         self.admit(&request)?;
-        let tally = Tally::new(&request, if request.get_ref().release { "released" } else { "held" });
-        let request = request.into_inner();
-        self.0.answer(move |session, sender| async move {
-            let result = hold(&session, &request, &sender, &tally).await;
-            tally.finish(result)
-        })
+        let verb = if request.get_ref().release { "released" } else { "held" };
+        self.change(request, verb, hold)
     }
 
     async fn review(&self, request: Request<ReviewRequest>) -> Result<Response<Answers<Reviewed>>, Status> {
-        let inputs = self.admit(&request)?;
+        self.admit(&request)?;
         // The same call also confirms an edit of the rules that delete local recordings, which needs no review.
         if !request.get_ref().confirmed_rules.is_empty() {
             let rules = request.into_inner().confirmed_rules;
-            return self.0.answer(move |_, sender| async move {
-                inputs.confirmed.confirm(&rules).await?;
-                send(&sender, Reviewed::default()).await
+            return self.answer(async move |session, sender| {
+                session.inputs.confirmed.confirm(&rules).await?;
+                send(sender, Reviewed::default()).await
             });
         }
-        let tally = Tally::new(&request, "confirmed the expiry of");
-        let shown = request.into_inner().confirmed;
-        self.0.answer(move |session, sender| async move {
-            let answer = async {
-                let reviewed = review(&session, &inputs, shown).await?;
+        self.change(
+            request,
+            "confirmed the expiry of",
+            async |session, request, sender, tally| {
+                let reviewed = review(session, request.confirmed.as_ref()).await?;
                 tally.changed.set(reviewed.due + reviewed.later);
-                send(&sender, reviewed).await
-            };
-            let result = answer.await;
-            tally.finish(result)
-        })
+                send(sender, reviewed).await
+            },
+        )
     }
 
     async fn deletions(&self, request: Request<DeletionsRequest>) -> Result<Response<Answers<Piece>>, Status> {
         self.admit(&request)?;
-        self.0.answer(move |session, sender| async move {
-            let mut lines = deletions::recorded(&*session)
+        self.answer(async move |session, sender| {
+            let mut lines = deletions::recorded(session)
                 .map(|found| found.map(|deletion| format!("{deletion}\n")))
                 .peekable();
             while lines.peek().is_some() {
@@ -103,7 +93,7 @@ impl Retention for RetentionService {
                     .take(DELETIONS_PER_PIECE)
                     .collect::<Result<String, _>>()?
                     .into();
-                send(&sender, Piece { data }).await?;
+                send(sender, Piece { data }).await?;
             }
             Ok(())
         })
@@ -111,20 +101,15 @@ impl Retention for RetentionService {
 
     async fn take_over(&self, request: Request<TakeOverRequest>) -> Result<Response<Answers<TakenOver>>, Status> {
         self.admit(&request)?;
-        let tally = Tally::new(&request, "took over");
-        let dry_run = request.into_inner().dry_run;
-        self.0.answer(move |session, sender| async move {
-            let answer = async {
-                let other_owner = take_over(&session, dry_run, &tally).await?;
-                send(&sender, TakenOver { other_owner }).await
-            };
-            let result = answer.await;
-            tally.finish(result)
+        self.change(request, "took over", async |session, request, sender, tally| {
+            let other_owner = take_over(session, request.dry_run, tally).await?;
+            send(sender, TakenOver { other_owner }).await
         })
     }
 
     async fn find_copy(&self, request: Request<FindCopyRequest>) -> Result<Response<FoundCopy>, Status> {
-        let current = self.admit(&request)?.live.current();
+        self.admit(&request)?;
+        let current = self.inputs.local.live.current();
         let settings = current.config.recordings.archive.as_ref();
         Ok(Response::new(sharing::find(settings, request.into_inner()).await))
     }
@@ -143,7 +128,7 @@ async fn take_over(session: &Session, dry_run: bool, tally: &Tally) -> Result<St
         outcome => return Ok(outcome.map(|()| String::new())?),
     };
     if !dry_run {
-        let _no_purge = session.work().indexing.write().await;
+        let _no_purge = session.work.indexing.write().await;
         archive.take_over(session, &tokio::task::yield_now).await?;
         tally.changed.set(catalog::within(session, b"").count() as u64);
     }
@@ -166,12 +151,12 @@ async fn hold(session: &Session, request: &HoldRequest, sender: &mpsc::Sender<It
         .ok()
         .context(NOT_INDEXED)??;
     // A hold is stored with the archived copy, so wait a moment for selected files that are not uploaded yet.
-    let until = session.boottime() + UPLOAD_WITHIN;
+    let until = boottime() + UPLOAD_WITHIN;
     let mut selected = loop {
-        let shared = session.work().catalog.read().await;
+        let shared = session.work.catalog.read().await;
         let selected = Purge::select_for_hold(session, &request.paths)?;
         drop(shared);
-        if request.release || !selected.awaits_upload() || session.boottime() > until {
+        if request.release || !selected.awaits_upload() || boottime() > until {
             break selected;
         }
         sleep(Duration::from_secs(1)).await;
@@ -214,32 +199,32 @@ async fn hold(session: &Session, request: &HoldRequest, sender: &mpsc::Sender<It
     }
     // Change one recording at a time. Nothing else may change the catalog or the archive during that step.
     loop {
-        let exclusive = session.work().catalog.write().await;
+        let exclusive = session.work.catalog.write().await;
         let Some((path, outcome)) = selected.hold_next(session, &archive, &edit).await else {
             return Ok(());
         };
         drop(exclusive);
-        session.work().is_renewal_wanted.store(true, Ordering::Relaxed);
+        session.work.is_renewal_wanted.store(true, Ordering::Relaxed);
         report(path, outcome).await?;
     }
 }
 
 /// Counts the recordings that the configured `archive.keep_for` would delete. If `shown` is set, the operator has
 /// confirmed that policy, and the confirmation is recorded.
-async fn review(session: &Session, inputs: &RetentionInputs, shown: Option<ExpiryPolicy>) -> Result<Reviewed> {
+async fn review(session: &Session, shown: Option<&ExpiryPolicy>) -> Result<Reviewed> {
     // Wait until the archive's index has been read, because it may have copies and holds that the catalog lacks.
-    let until = session.boottime() + REINDEX_WITHIN;
+    let until = boottime() + REINDEX_WITHIN;
     let wanted = loop {
         match configured_policy(session)? {
             None => return Ok(Reviewed::default()),
             Some(wanted) if policy::is_indexed(session, &wanted)? => break wanted,
-            Some(_) => ensure!(session.boottime() < until, NOT_INDEXED),
+            Some(_) => ensure!(boottime() < until, NOT_INDEXED),
         }
         sleep(Duration::from_millis(200)).await;
     };
     // Plan the expiry without running it. The survey counts the recordings as it goes.
     let deadline = Deadline::new(&wanted, wanted.unix_ms.saturating_sub(wanted.period_ms));
-    let (shared, mut survey) = (session.work().catalog.read().await, Survey::default());
+    let (shared, mut survey) = (session.work.catalog.read().await, Survey::default());
     while survey.next_plan(session, &deadline, REVIEW_BATCH)?.is_some() {}
     drop(shared);
     let mut answer = Reviewed {
@@ -254,13 +239,13 @@ async fn review(session: &Session, inputs: &RetentionInputs, shown: Option<Expir
     };
     // Accept the confirmation only if it is recent, and the current policy deletes no more than the one that was shown.
     if let Some(shown) = shown {
-        inputs.ensure_clocks_agree()?;
+        ensure_clocks_agree(session)?;
         ensure!(
-            policy::covers(&shown, &wanted) && shown.unix_ms.abs_diff(wanted.unix_ms) < ANSWER_WITHIN_MS,
+            policy::covers(shown, &wanted) && shown.unix_ms.abs_diff(wanted.unix_ms) < ANSWER_WITHIN_MS,
             "the settings or the time have changed since the question; run the command again"
         );
         policy::confirm(session, &wanted)?;
-        session.work().report.lock().retention_failure = None;
+        session.work.report.lock().retention_failure = None;
     }
     if let Some(confirmed) = policy::confirmed(session)? {
         answer.is_confirmed = policy::covers(&confirmed, &wanted);

@@ -11,7 +11,7 @@ use holdfast_cluster::node::background;
 const RESTART_AFTER: Duration = Duration::from_secs(10);
 
 /// A callback that receives the name of the part that has panicked.
-pub(super) type OnPanic = Arc<dyn Fn(&'static str) + Send + Sync>;
+type OnPanic = Arc<dyn Fn(&'static str) + Send + Sync>;
 
 /// A group of threads. Dropping it cancels their work.
 pub(super) struct Threads {
@@ -22,9 +22,9 @@ pub(super) struct Threads {
 }
 
 impl Threads {
-    pub(super) fn new(on_panic: &OnPanic) -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            on_panic: Arc::clone(on_panic),
+            on_panic: Arc::new(|part| tracing::error!(part, "restarting this part after a panic")),
             restart_after: RESTART_AFTER,
             alive: watch::Sender::new(()),
         }
@@ -78,7 +78,7 @@ impl Threads {
 mod tests {
     use std::sync::mpsc::{Receiver, channel};
 
-    use crate::active::{Claim, Work};
+    use crate::work::{Claim, Work};
 
     use super::*;
 
@@ -86,14 +86,12 @@ mod tests {
     /// and all its threads have ended.
     fn threads(restart_after: Duration) -> (Threads, Receiver<&'static str>) {
         let (sender, panics) = channel();
-        let on_panic: OnPanic = Arc::new(move |part| sender.send(part).unwrap());
-        (
-            Threads {
-                restart_after,
-                ..Threads::new(&on_panic)
-            },
-            panics,
-        )
+        let threads = Threads {
+            on_panic: Arc::new(move |part| sender.send(part).unwrap()),
+            restart_after,
+            ..Threads::new()
+        };
+        (threads, panics)
     }
 
     #[test]

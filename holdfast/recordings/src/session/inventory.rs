@@ -5,7 +5,6 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use crate::active::Active as _;
 use crate::archive::holds;
 use crate::catalog::{self, Listed, copy_id};
 use crate::is_within;

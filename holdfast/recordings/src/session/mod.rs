@@ -4,6 +4,8 @@
 //! Everything that must survive a failover is in the replicated metadata (`records`). The lists of pending work are in
 //! memory, and a scan of the inodes rebuilds them.
 
+mod archives;
+mod confirmed;
 mod header;
 mod inventory;
 mod records;
@@ -11,37 +13,46 @@ mod renames;
 mod upkeep;
 mod volume;
 
+pub use confirmed::Confirmed;
 pub use header::Outcome;
 pub use inventory::{Births, File, Walk, describe_copy, version_id};
 pub use upkeep::Upkeep;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::active::Work;
 use crate::clock::Clock;
+use crate::sharing::Sharing;
+use crate::work::Work;
 use bytes::Bytes;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::Peers;
+use holdfast_cluster::node::restore;
 use holdfast_config::recordings::Recordings as Settings;
 use holdfast_proto::recordings::Interruption;
 use holdfast_replicator::Handle;
+use holdfast_replicator::node::role::Role;
 use holdfast_storage::types::Ino;
 use holdfast_system::clock::boottime_ms;
 use parking_lot::Mutex;
 
 use holdfast_fuse_mount::recordings::{RecordingRules, Recordings};
 
-/// Returns the settings that are in effect now.
-pub type ReadSettings = Arc<dyn Fn() -> Settings + Send + Sync>;
-/// Returns what `Volume::servers` does.
-pub type ListServers = Box<dyn Fn() -> BTreeSet<String> + Send + Sync>;
+/// The parts of the daemon that every session consults.
+pub struct Inputs {
+    pub local: Arc<LocalNode>,
+    pub peers: Arc<Peers>,
+    pub restore: Arc<restore::Facts>,
+    pub confirmed: Confirmed,
+    pub sharing: Sharing,
+}
 
 /// The state of one period as the active node.
 pub struct Session {
     files: Arc<Recordings>,
     handle: Handle,
-    settings: ReadSettings,
-    servers: ListServers,
+    pub inputs: Arc<Inputs>,
     /// The failover or switchover with which this period began.
     takeover: Interruption,
     /// When this period began, on `CLOCK_BOOTTIME`.
@@ -52,24 +63,17 @@ pub struct Session {
     editing: Mutex<()>,
     /// A directory and a name for each recording that has or had several names.
     links: Mutex<HashMap<Ino, (Ino, Bytes)>>,
-    work: Work,
+    pub work: Work,
     clock: Mutex<Clock>,
     has_ended: AtomicBool,
 }
 
 impl Session {
-    pub fn new(
-        files: Arc<Recordings>,
-        handle: Handle,
-        settings: ReadSettings,
-        servers: ListServers,
-        takeover: Interruption,
-    ) -> Self {
+    pub fn new(files: Arc<Recordings>, inputs: Arc<Inputs>, takeover: Interruption) -> Self {
         Self {
             files,
-            handle,
-            settings,
-            servers,
+            handle: inputs.local.handle.clone(),
+            inputs,
             takeover,
             began_ms: boottime_ms(),
             unscanned_below: AtomicU64::new(u64::MAX),
@@ -79,6 +83,17 @@ impl Session {
             clock: Mutex::default(),
             has_ended: AtomicBool::new(false),
         }
+    }
+
+    /// Returns the settings that are in effect now. An edit of the file that deletes more needs a confirmation first.
+    pub fn settings(&self) -> Settings {
+        self.inputs.confirmed.settings()
+    }
+
+    /// Returns false during a suspension or a switchover. Background work must then pause, so that it does not prolong
+    /// them.
+    pub fn is_serving(&self) -> bool {
+        matches!(self.handle.view().latest().role, Role::Active { .. })
     }
 
     /// Makes the scans and reads that are still running fail.

@@ -195,7 +195,7 @@ impl Session {
         ))
     }
 
-    /// Implements `Active::prepare_upload`: seals a closed recording and returns the details for its upload.
+    /// Seals a closed recording and returns the details for its upload.
     pub(super) fn seal_for_upload(&self, ino: Ino) -> Result<Option<ArchivedCopy>> {
         // Skip a file that is still being written. The mount reports it again when it is closed.
         let is_finished = |inode: &Inode| inode.seal.is_some() || !self.files.is_written(ino);

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::active::{Active as _, Claim};
 use crate::clock::is_in_future;
+use crate::work::Claim;
 use crate::{Volume as _, archive, catalog, hold, retention};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;

@@ -1,15 +1,11 @@
-//! Implements the traits `Volume` and `Active` of the crate `holdfast-recordings` on top of the store and the mount.
+//! Implements the trait `Volume` on top of the store and the mount.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use crate::active::{Active, Work};
 use crate::watch::Watch;
 use crate::{Change, Error, File, RecordingId, Result, Version, Volume, catalog};
 use bytes::Bytes;
-use holdfast_config::recordings::Recordings as Settings;
 use holdfast_proto::recordings::{ArchivedCopy, DirectoryMove};
-use holdfast_replicator::node::role::Role;
 use holdfast_replicator::write::request::{Failure, Wait};
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::{Meta as _, key, recordings as stored};
@@ -44,6 +40,16 @@ pub(super) fn identity(inode: &Inode) -> RecordingId {
 }
 
 impl Session {
+    /// Seals a closed recording, and returns the details for `Archive::upload`. Returns `None` for any other file.
+    pub fn prepare_upload(&self, ino: u64) -> Result<Option<ArchivedCopy>> {
+        if let Some(inode) = self.recording(Ino(ino)).map_err(failed)?
+            && self.files.is_too_sparse(Ino(ino), &inode).map_err(failed)?
+        {
+            return Err(Error::TooSparse);
+        }
+        self.seal_for_upload(Ino(ino)).map_err(failed)
+    }
+
     /// The inode, if it is a regular file on the mount and not a kept version.
     fn on_mount(&self, ino: Ino) -> anyhow::Result<Option<Inode>> {
         let inode = self.inode(ino)?.filter(|inode| inode.is_file() && inode.nlink > 0);
@@ -135,33 +141,6 @@ impl Session {
     }
 }
 
-impl Active for Session {
-    fn work(&self) -> &Work {
-        &self.work
-    }
-
-    fn settings(&self) -> Settings {
-        (self.settings)()
-    }
-
-    fn boottime(&self) -> Duration {
-        holdfast_system::clock::boottime()
-    }
-
-    fn is_serving(&self) -> bool {
-        matches!(self.handle.view().latest().role, Role::Active { .. })
-    }
-
-    fn prepare_upload(&self, ino: u64) -> Result<Option<ArchivedCopy>> {
-        if let Some(inode) = self.recording(Ino(ino)).map_err(failed)?
-            && self.files.is_too_sparse(Ino(ino), &inode).map_err(failed)?
-        {
-            return Err(Error::TooSparse);
-        }
-        self.seal_for_upload(Ino(ino)).map_err(failed)
-    }
-}
-
 impl Volume for Session {
     fn unix_ms(&self) -> u64 {
         holdfast_system::clock::unix_ms()
@@ -174,7 +153,7 @@ impl Volume for Session {
     }
 
     fn servers(&self) -> BTreeSet<String> {
-        (self.servers)()
+        self.inputs.peers.mac_addresses()
     }
 
     fn edit(&self) -> MutexGuard<'_, ()> {

@@ -370,9 +370,9 @@ mod tests {
 
     use super::*;
 
-    /// Starts a server that acts as both the metadata service and an S3 server that refuses the key. Returns its URL,
-    /// and a channel with the head of each request.
-    fn mock_server() -> (String, Receiver<String>) {
+    /// Starts a server that acts as both the metadata service and an S3 server that refuses the key. Returns the
+    /// settings for this archive on it, and a channel with the head of each request.
+    fn mock_server(archive: &str) -> (Settings, Receiver<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (seen, requests) = channel();
@@ -417,31 +417,25 @@ mod tests {
                 .unwrap();
             }
         });
-        (url, requests)
-    }
-
-    #[tokio::test]
-    async fn a_listing_skips_a_foreign_key_that_is_no_path() {
-        let (url, _) = mock_server();
         let settings = Settings {
             endpoint: Some(url.clone()),
             instance_metadata: true,
             metadata_endpoint: Some(url),
-            ..Settings::at("s3://calls/site").unwrap()
+            ..Settings::at(archive).unwrap()
         };
+        (settings, requests)
+    }
+
+    #[tokio::test]
+    async fn a_listing_skips_a_foreign_key_that_is_no_path() {
+        let (settings, _) = mock_server("s3://calls/site");
         let store = crate::store::open(&settings).unwrap();
         assert_eq!(store.list("").try_collect::<Vec<_>>().await.unwrap(), ["a&b", "c"]);
     }
 
     #[tokio::test]
     async fn one_passing_error_fails_no_read_and_no_write_that_can_be_repeated() {
-        let (url, requests) = mock_server();
-        let settings = Settings {
-            endpoint: Some(url.clone()),
-            instance_metadata: true,
-            metadata_endpoint: Some(url),
-            ..Settings::at("s3://calls/busy").unwrap()
-        };
+        let (settings, requests) = mock_server("s3://calls/busy");
         let store = crate::store::open(&settings).unwrap();
         assert!(store.stat("a").await.unwrap().is_none());
         assert!(store.hash("a").await.unwrap().is_none());
@@ -455,15 +449,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_put_has_a_checksum_and_the_settings_and_drops_a_condition_that_the_server_lacks() {
-        let (url, requests) = mock_server();
-        let settings = Settings {
-            endpoint: Some(url.clone()),
-            instance_metadata: true,
-            metadata_endpoint: Some(url),
-            storage_class: Some("STANDARD_IA".into()),
-            server_side_encryption: Some("AES256".into()),
-            ..Settings::at("s3://calls").unwrap()
-        };
+        let (mut settings, requests) = mock_server("s3://calls");
+        settings.storage_class = Some("STANDARD_IA".into());
+        settings.server_side_encryption = Some("AES256".into());
         let store = crate::store::open(&settings).unwrap();
         let outcome = store
             .put("a.wav", Some(&[0; 32]), 0, stream::empty().boxed_local(), Mode::Create)
@@ -478,12 +466,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_metadata_service_is_asked_only_if_configured_and_no_error_shows_credentials() {
-        let (url, requests) = mock_server();
-        let mut archive = Settings {
-            endpoint: Some(url.clone()),
-            metadata_endpoint: Some(url),
-            ..Settings::at("s3://calls").unwrap()
-        };
+        let (mut archive, requests) = mock_server("s3://calls");
+        archive.instance_metadata = false;
         // With credentials in the environment this opens the archive, and without them it is an error.
         if let Ok(bucket) = Bucket::open(&archive, "calls", "") {
             bucket.store.credentials().get_credential().await.unwrap();

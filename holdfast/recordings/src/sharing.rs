@@ -33,7 +33,7 @@ fn directory(settings: Option<&Settings>) -> Option<PathBuf> {
 }
 
 /// Looks for a copy in the directory that this node's settings name.
-pub(super) async fn find(settings: Option<&Settings>, request: FindCopyRequest) -> FoundCopy {
+pub async fn find(settings: Option<&Settings>, request: FindCopyRequest) -> FoundCopy {
     let lookup = async {
         let directory = directory(settings).ok_or("its archive is not a directory")?;
         let shown = escape::path(&directory);
@@ -82,16 +82,15 @@ fn judge(own: &FoundCopy, answers: &[(String, FoundCopy)]) -> Result<bool, Error
 }
 
 /// Asks the peers on behalf of the archiver, which has a thread of its own.
-#[derive(Clone)]
-pub(super) struct Sharing {
-    pub(super) peers: Arc<Peers>,
+pub struct Sharing {
+    pub peers: Arc<Peers>,
     /// The runtime to which the channels to the peers belong.
-    pub(super) control: Handle,
+    pub control: Handle,
 }
 
 impl Sharing {
     /// Returns true if the copy would outlast this node, false while that is not known, and an error if it would not.
-    pub(super) async fn outlasts_node(&self, settings: &Settings, listed: &Listed) -> Result<bool, Error> {
+    pub async fn outlasts_node(&self, settings: &Settings, listed: &Listed) -> Result<bool, Error> {
         if directory(Some(settings)).is_none() {
             return Ok(true);
         }

@@ -53,7 +53,7 @@ impl Confirmed {
     }
 
     /// Returns the names of the settings in the file that wait for a confirmation, if there are any.
-    pub(super) fn waiting_keys(&self) -> Option<String> {
+    pub fn waiting_keys(&self) -> Option<String> {
         self.rules().exceeded_by(&self.in_file())
     }
 
@@ -61,7 +61,7 @@ impl Confirmed {
     /// delete more then needs a new confirmation.
     ///
     /// Rules that delete more are not stored, so an edit that waits for its confirmation can still be undone.
-    pub(super) fn follow_file(&self) {
+    pub fn follow_file(&self) {
         let _writing = self.writing.lock();
         let wanted = self.in_file();
         if self.rules().exceeded_by(&wanted).is_none() {
@@ -71,7 +71,7 @@ impl Confirmed {
 
     /// Stores the rules that the operator was shown and has confirmed. It fails unless this node's file has the same
     /// rules.
-    pub(super) async fn confirm(&self, text: &str) -> Result<()> {
+    pub async fn confirm(&self, text: &str) -> Result<()> {
         let shown = DeletionRules::parse(text).context("the rules are those of another release")?;
         for _ in 0..RELOAD_ATTEMPTS {
             if shown == self.in_file() {
