@@ -11,22 +11,20 @@ mod run;
 mod setup;
 pub mod snapshot;
 
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::restic::{self, Listed, Origin, Repository, Upkeep, check_releasable};
+use crate::restic::choice::{describe, host_and_file_system};
+use crate::restic::{self, Listed, Repository, Upkeep, check_releasable, settings_file};
 use clap::Subcommand;
 use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
 use holdfast_cluster::error::Result;
-use holdfast_cluster::server::SETTINGS_FILE;
-use holdfast_config::defaults::CONFIG_FILE;
 use holdfast_health::status::words;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::snapshot::backups_client::BackupsClient;
 use holdfast_proto::snapshot::record_request::Fact;
 use holdfast_proto::snapshot::{FinishedCommand, RecordRequest};
 
-use holdfast_cluster::terminal::output::{Terminal, say};
+use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::target::{Target, block_on};
 
 #[derive(Subcommand)]
@@ -91,7 +89,7 @@ pub enum Backup {
     #[command(
         after_help = "Examples:\n  holdfast backup restore --dry-run\n  holdfast backup restore 4f2a91c0\n  holdfast backup restore --only postgresql\n  holdfast backup restore --to /var/lib/portsip --repository /mnt/pbx --password-file /root/password"
     )]
-    Restore(restore::Restore),
+    Restore(crate::restore::Options),
     Get(get::Get),
     /// Delete the files that restores have set aside. This cannot be undone
     ///
@@ -137,14 +135,15 @@ impl Backup {
             Self::Run(run) => return run.run(),
             Self::Save(save) => return save.run(),
             Self::Check { read_all, target } => {
-                let checked = upkeep(&repository(&target)?, &target, |job| job.check(read_all));
+                let repository = repository(&target)?;
+                let checked = upkeep(&repository, &target).and_then(|upkeep| upkeep.check(read_all));
                 record_command(&target, "backup check".into(), &checked);
                 checked?;
             }
             Self::Release { name, target } => {
                 let repository = repository(&target)?;
                 let host = cluster(&target)?.cluster;
-                check_releasable(&repository, &name, &target.resolve()?, &settings(&target))?;
+                check_releasable(&repository, &name, &target)?;
                 let released = restic::release(&repository, &host, &name);
                 record_command(&target, format!("backup release {name}"), &released);
                 say(&format!("Backup {} expires like the others now.", released?))?;
@@ -161,7 +160,7 @@ impl Backup {
                     false => describe(&listed),
                 })?;
             }
-            Self::Restore(restore) => restore.run()?,
+            Self::Restore(options) => restore::run(&options)?,
             Self::Get(get) => get.run()?,
             Self::Discard(discard) => discard.run()?,
             Self::Expect { max_age_s, target } => {
@@ -184,60 +183,20 @@ impl Backup {
     }
 }
 
-/// Returns the path of the backup settings, which are next to the configuration file.
-fn settings(target: &Target) -> PathBuf {
-    target
-        .config
-        .as_deref()
-        .unwrap_or(Path::new(CONFIG_FILE))
-        .with_file_name(SETTINGS_FILE)
-}
-
 fn repository(target: &Target) -> anyhow::Result<Repository> {
-    Repository::open(&settings(target))
+    Repository::open(&settings_file(target))
 }
 
-/// Calls `work` with what it needs to check or prune the repository.
-fn upkeep(
-    repository: &Repository,
-    target: &Target,
-    work: impl FnOnce(&Upkeep<'_>) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    let status = cluster(target)?;
-    work(&Upkeep {
-        repository,
-        cluster: &status.cluster,
-        node: &status.asked,
-        file_system: host_and_file_system(&status, None).1,
-        socket: &target.resolve()?,
-        settings: &settings(target),
-        observer: &Terminal,
-        say: &|line| drop(say(line)),
-    })
+fn upkeep<'a>(repository: &'a Repository, target: &Target) -> anyhow::Result<Upkeep<'a>> {
+    Upkeep::new(repository, cluster(target)?, target)
 }
 
-/// Returns the restic host whose backups are meant, which is `host` or else this cluster, and the identity of this file
-/// system. The identity is 0 for another cluster's host.
-fn host_and_file_system(cluster: &ClusterStatus, host: Option<String>) -> (String, u64) {
-    let mut nodes = cluster.nodes.iter().filter_map(|view| view.status.as_ref());
-    let own = nodes
-        .find(|node| node.name == cluster.asked)
-        .map_or(0, |node| node.file_system_created_ns);
-    match host {
-        Some(host) if host != cluster.cluster => (host, 0),
-        _ => (cluster.cluster.clone(), own),
-    }
-}
-
-/// Returns a line for each backup. The lines name the origins unless all backups are this file system's.
-fn describe<'a>(listed: impl IntoIterator<Item = &'a Listed> + Clone) -> String {
-    let are_own = listed.clone().into_iter().all(|entry| entry.origin == Origin::Own);
-    let line = |Listed { backup, origin }: &Listed| match are_own {
-        true => backup.to_string(),
-        false => format!("{backup} ({origin})"),
-    };
-    let lines: Vec<String> = listed.into_iter().map(line).collect();
-    lines.join("\n")
+fn ensure_root() -> anyhow::Result<()> {
+    anyhow::ensure!(
+        rustix::process::geteuid().is_root(),
+        "run this command as root, so that the files get their owners"
+    );
+    Ok(())
 }
 
 /// Adds a command to the event history. A refusal must not fail the command.

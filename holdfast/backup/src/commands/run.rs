@@ -6,14 +6,14 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::restic::{self, Failed, Job, Occasion, SNAPSHOT, Source};
+use crate::restic::{self, Failed, Job, Occasion, SNAPSHOT};
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use holdfast_proto::snapshot::record_request::Fact;
 
-use super::{record, record_command, repository, settings, upkeep};
+use super::{record, record_command, repository, upkeep};
 use crate::commands::snapshot::{self, RUN_FAILED};
-use holdfast_cluster::terminal::output::{Terminal, complain, say};
+use holdfast_cluster::terminal::output::{complain, say};
 use holdfast_cluster::terminal::target::Target;
 
 #[derive(Args)]
@@ -51,7 +51,7 @@ impl Run {
         let report = |fact| drop(record(target, fact));
         let repository = repository(target).and_then(|opened| {
             opened.check_program()?;
-            restic::check_current(&opened, &target.resolve()?, &settings(target)).map(|()| opened)
+            restic::check_current(&opened, target).map(|()| opened)
         });
         let repository = repository.inspect_err(|error| {
             if self.once_per_cluster {
@@ -82,18 +82,20 @@ impl Run {
         } else {
             Occasion::Operator
         };
-        let done = upkeep(&repository, target, |job| job.after_backup(occasion)).context("after the backup was saved");
+        let done = upkeep(&repository, target).and_then(|upkeep| upkeep.after_backup(occasion));
+        let done = done.context("after the backup was saved");
         Ok(done.map_or_else(|error| exit_code(&error, 1), |()| ExitCode::SUCCESS))
     }
 
     /// Runs `backup save` in a snapshot. Returns false if another node has just made the backup. An error comes with
     /// the exit code to use unless restic has given one.
     fn back_up(&self) -> Result<bool, (anyhow::Error, u8)> {
+        let even_if_done = !self.once_per_cluster;
         let run = |command| {
             Ok(snapshot::run::Run::job(
                 SNAPSHOT,
                 command,
-                !self.once_per_cluster,
+                even_if_done,
                 self.save.target.clone(),
             )?)
         };
@@ -139,20 +141,16 @@ impl Save {
             path.ends_with(SNAPSHOT),
             "the snapshot has another name; use `holdfast backup run`"
         );
-        let source = Source {
-            path: &path,
+        let job = Job {
+            snapshot: &path,
             cluster: &variable("HOLDFAST_CLUSTER")?,
             node: &variable("HOLDFAST_NODE")?,
             file_system_created_ns: variable(snapshot::run::FILE_SYSTEM)?.parse()?,
-        };
-        let job = Job {
             repository: &repository(&self.target)?,
-            source: &source,
             keep: self.keep.as_deref(),
             options: &self.options,
-            observer: &Terminal,
         };
-        match job.run(&self.target.resolve()?, &settings(&self.target)) {
+        match job.run(&self.target) {
             Ok(saved) => Ok(say(&format!("Backup {saved} is in the repository.")).map(|()| ExitCode::SUCCESS)?),
             Err(error) => Ok(exit_code(&error, 1)),
         }

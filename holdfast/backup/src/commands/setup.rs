@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use crate::install::PASSWORD_FILE;
 use crate::procedures::backups::{Job, NAME, calendar, installed_interval_s};
+use crate::restic::choice::host_and_file_system;
 use crate::restic::{Origin, Repository};
+use crate::restore::{Options, WORK_DIR};
 use anyhow::Result;
 use clap::Args;
 use holdfast_cluster::procedure::Ended;
@@ -13,7 +15,6 @@ use holdfast_health::status::backups::{State as _, UnsavedPassword};
 use holdfast_health::status::view::Cluster;
 use holdfast_system::escape;
 
-use super::restore::Restore;
 use holdfast_cluster::commands::screen::{Flags, Screen, config_file};
 use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::question;
@@ -101,7 +102,7 @@ impl Setup {
         let mut latest = Vec::new();
         for host in repository.hosts()? {
             // A file system is identified by its creation time. The value is 0 for the host of another cluster.
-            let (host, file_system) = super::host_and_file_system(&cluster, Some(host));
+            let (host, file_system) = host_and_file_system(&cluster, Some(host));
             let mut listed = repository.complete(&host, file_system)?;
             if listed.iter().any(|entry| entry.origin == Origin::Own) {
                 return Ok(());
@@ -115,7 +116,14 @@ impl Setup {
                 "The repository has backups of another cluster, which this one never removes. The latest is {backup}."
             ))?;
             if !self.dry_run && question::confirm("Restore it into this cluster first?")? {
-                return Restore::latest(host, self.without_archive, self.target.clone()).restore_cluster(repository);
+                let options = Options {
+                    host: Some(host),
+                    without_archive: self.without_archive,
+                    work_dir: WORK_DIR.into(),
+                    target: self.target.clone(),
+                    ..Options::default()
+                };
+                return super::restore::restore_cluster(&options, repository);
             }
         }
         Ok(())

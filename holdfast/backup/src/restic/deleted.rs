@@ -30,6 +30,7 @@ use super::site::{self, Site};
 use super::{Backup, Failed, Repository, checksums};
 use holdfast_cluster::client::nodes::Nodes;
 use holdfast_cluster::client::{Daemon, block_on};
+use holdfast_cluster::procedure::Console;
 
 /// The name of the list with the path digest and the birth time of each file. It is in the backup's site directory,
 /// next to the server's settings (see `site`).
@@ -165,10 +166,10 @@ impl<'a> Filter<'a> {
         backup: &Backup,
         download: &'a RootedPath,
         work: &'a RootedPath,
-        say: &dyn Fn(&str),
+        console: &dyn Console,
     ) -> Result<Self> {
         if let Err(error) = fetch_list(repository, backup, work, IDENTITIES) {
-            say(&format!(
+            console.say(&format!(
                 "WARNING: a recording that was renamed and then deleted since this backup comes back: {error:#}."
             ));
         }
@@ -248,7 +249,7 @@ impl<'a> Filter<'a> {
         repository: &Repository,
         backup: &Backup,
         without_archive: bool,
-        say: &dyn Fn(&str),
+        console: &dyn Console,
     ) -> Result<Vec<Archive>> {
         let later = repository.later_than(backup)?;
         let archive_of = |backup: &Backup| {
@@ -277,7 +278,7 @@ impl<'a> Filter<'a> {
             match records.and(settings.map(|archive| archives.extend(archive))) {
                 Ok(()) => break,
                 Err(_) if attempt > 0 => {}
-                Err(error) => say(&format!(
+                Err(error) => console.say(&format!(
                     "WARNING: the later backup {:.8} does not tell which recordings were deleted, so some may come back: {error:#}.",
                     newer.id
                 )),

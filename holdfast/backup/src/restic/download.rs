@@ -15,7 +15,8 @@ use super::origin::{ENTRIES, LARGE_ATTRIBUTES, TREE};
 use super::repository::{Entry, literal};
 use super::{Backup, Repository, SNAPSHOT, checksums, site};
 use crate::restore::{DATABASE_MARKERS, Extent, Rules, Selection, aside};
-use holdfast_cluster::Observer;
+use holdfast_cluster::Observer as _;
+use holdfast_cluster::terminal::output::Terminal;
 
 /// The most patterns that one run of restic gets, which keeps its command line short.
 const PATTERNS_MAX: usize = 500;
@@ -121,8 +122,8 @@ pub(super) fn ensure_whole(repository: &Repository, backup: &Backup, mut each: i
 /// Downloads the selected files into `work`, and returns their top directory, opened as a root. Everything else in
 /// `work` is deleted.
 ///
-/// A finished download of the same selection is reused if it is intact. The directories in `empty`, which the selection
-/// excludes, are created without their contents.
+/// The directories in `empty`, which the selection excludes, are created without their contents. A finished download of
+/// the same selection is reused if it is intact.
 pub(crate) fn download(
     repository: &Repository,
     backup: &Backup,
@@ -130,7 +131,6 @@ pub(crate) fn download(
     empty: &[String],
     mount: &RootedPath,
     work: &RootedPath,
-    observer: &dyn Observer,
 ) -> Result<RootedPath> {
     let selection = &rules.selection;
     let mut survey = Survey::default();
@@ -140,7 +140,7 @@ pub(crate) fn download(
         "the backup has no /{SNAPSHOT}, so the shipped job did not make it"
     );
     survey.check(selection, mount)?;
-    let fetched = fetch(repository, backup, selection, empty, &survey, work, observer);
+    let fetched = fetch(repository, backup, selection, empty, &survey, work);
     fetched.with_context(|| format!("downloading to {}", escape::path(work.path())))
 }
 
@@ -152,7 +152,6 @@ fn fetch(
     empty: &[String],
     survey: &Survey,
     work: &RootedPath,
-    observer: &dyn Observer,
 ) -> Result<RootedPath> {
     work.create_directory()?;
     let work = work.to_root()?;
@@ -172,23 +171,23 @@ fn fetch(
         ),
     });
     if finished.find()?.is_some() {
-        observer.note("Verifying the earlier download.");
+        Terminal.note("Verifying the earlier download.");
         if let Some(files) = finished.to_root().ok().filter(checksums::is_intact) {
             return Ok(files);
         }
-        observer.note("It has changed, so it is not used.");
+        Terminal.note("It has changed, so it is not used.");
     }
 
     // Otherwise start from an empty directory. Setting an empty ACL shows whether its file system supports ACLs.
     if work.node()?.set_attribute(DEFAULT_ACL, &EMPTY_ACL).is_err() {
-        observer.note("WARNING: the download's file system has no ACLs, so any in the backup are lost.");
+        Terminal.note("WARNING: the download's file system has no ACLs, so any in the backup are lost.");
     }
     remove_default_acl(&work)?;
     for earlier in work.entries()? {
         work.join(earlier?.0).remove_tree()?;
     }
     check_room(&work, survey.bytes).context("download to another directory")?;
-    observer.note(&format!(
+    Terminal.note(&format!(
         "Downloading {} to {}.",
         words::bytes(survey.bytes),
         escape::path(work.path())
@@ -230,7 +229,7 @@ fn fetch(
             if !backup.has(LARGE_ATTRIBUTES) || restore(&["--exclude-xattr=user.*"]).is_err() {
                 return Err(error);
             }
-            observer.note(
+            Terminal.note(
                 "WARNING: some extended attributes are too large for the download, so those named user.* are left out.",
             );
             Ok(())

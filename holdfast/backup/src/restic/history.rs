@@ -9,13 +9,15 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use holdfast_health::status::backups::{Check, State, UnsavedPassword};
-use holdfast_system::clock::Clock;
+use holdfast_system::clock::unix_ms;
 use serde::{Deserialize, Serialize};
 
 use super::origin::NUMBER;
 use super::state::Records;
 use super::{Backup, Repository};
-use holdfast_cluster::Observer;
+use holdfast_cluster::Observer as _;
+use holdfast_cluster::terminal::output::Terminal;
+use holdfast_cluster::terminal::target::Target;
 
 /// The most entries in `History::replaced`. The lists are short, because the register is sent with every status.
 const REPLACED_MAX: usize = 4;
@@ -53,22 +55,16 @@ impl History {
 
     /// Records the new backup `saved`. `all` are the host's backups in the repository with this `id`. If a needed
     /// backup is not among them, that is reported as a failed check.
-    pub(super) fn note_backup(
-        records: &Records<'_>,
-        id: String,
-        saved: &Backup,
-        all: &[Backup],
-        observer: &dyn Observer,
-    ) -> Result<()> {
+    pub(super) fn note_backup(records: &Records, id: String, saved: &Backup, all: &[Backup]) -> Result<()> {
         let mut history: Self = records.read()?;
         let present = BTreeSet::from_iter(all.iter().filter_map(|backup| backup.tagged(NUMBER)));
         if history.repository == id && !history.needed.is_subset(&present) {
             let mut check: Check = records.read()?;
             let why = "has found that the previous backup, or one that was kept by name, has gone";
-            observer.note(&format!("Warning: the job {why}."));
+            Terminal.note(&format!("Warning: the job {why}."));
             // The alarm stays until an operator checks the repository, or for a day.
             check.backup_unix_ms = saved.unix_ms();
-            check.attempts.end(Some(why.to_owned()), Clock::read().now_unix_ms);
+            check.attempts.end(Some(why.to_owned()), unix_ms());
             records.write(&check)?;
         }
         let kept = all
@@ -105,9 +101,9 @@ pub(crate) fn note_setup(repository: &Repository, socket: &Path) -> Result<()> {
 }
 
 /// Fails if this node's settings still name a replaced repository, as on a machine that was restored from an image.
-pub fn check_current(repository: &Repository, socket: &Path, settings: &Path) -> Result<()> {
+pub fn check_current(repository: &Repository, target: &Target) -> Result<()> {
     // Errors are ignored here, because the backup itself reports a daemon or a repository that does not answer.
-    let History { replaced, .. } = Records::new(socket, repository, settings).read().unwrap_or_default();
+    let History { replaced, .. } = Records::new(target, repository)?.read().unwrap_or_default();
     ensure!(
         replaced.is_empty() || !repository.id().is_ok_and(|id| replaced.contains(&id)),
         "this node's backup.env names a repository that has been replaced. Repeat `holdfast backup setup` with the one to use"

@@ -28,18 +28,11 @@ use super::state::Records;
 use super::{Backup, Failed, Repository, SNAPSHOT, SiteFiles, prune};
 use holdfast_cluster::Observer;
 use holdfast_cluster::observer::Silent;
+use holdfast_cluster::terminal::output::Terminal;
+use holdfast_cluster::terminal::target::Target;
 
 /// The exit code with which newer restic releases report that another process has a lock.
 const LOCKED: u8 = 11;
-
-/// The snapshot that is backed up.
-pub struct Source<'a> {
-    pub path: &'a Path,
-    pub cluster: &'a str,
-    pub node: &'a str,
-    /// The creation time of the file system, or 0 if the daemon knows none.
-    pub file_system_created_ns: u64,
-}
 
 /// Fails if a backup is already kept under this name.
 pub fn check_name(repository: &Repository, host: &str, name: &str) -> Result<()> {
@@ -56,32 +49,27 @@ pub fn check_name(repository: &Repository, host: &str, name: &str) -> Result<()>
 /// One run of the backup job.
 pub struct Job<'a> {
     pub repository: &'a Repository,
-    pub source: &'a Source<'a>,
+    /// The path of the snapshot that is backed up.
+    pub snapshot: &'a Path,
+    pub cluster: &'a str,
+    pub node: &'a str,
+    /// The creation time of the file system, or 0 if that is not known.
+    pub file_system_created_ns: u64,
     /// The name under which the backup is kept, which exempts it from pruning.
     pub keep: Option<&'a str>,
     /// Further options for `restic backup`.
     pub options: &'a [OsString],
-    pub observer: &'a dyn Observer,
-}
-
-fn is_append_only(repository: &Repository, records: &Records<'_>) -> Result<bool> {
-    records
-        .read::<AppendOnly>()?
-        .0
-        .map_or(Ok(false), |id| Ok(id == repository.id()?))
 }
 
 impl Job<'_> {
-    /// Backs the snapshot up, and returns the backup as the repository lists it. `settings` is the path of the job's
-    /// `backup.env`.
-    pub fn run(&self, socket: &Path, settings: &Path) -> Result<Backup> {
+    /// Backs the snapshot up, and returns the backup as the repository lists it.
+    pub fn run(&self, target: &Target) -> Result<Backup> {
         let repository = self.repository;
-        let records = Records::new(socket, self.repository, settings);
+        let records = Records::new(target, repository)?;
 
         // Write the server's settings for the backup, and leave out what restic could not restore.
-        let site = SiteFiles::write(self.source.path, socket, self.observer)
-            .context("describing the server for the backup")?;
-        let inventory = Inventory::of(&RootedPath::open_root(self.source.path)?).context("reading the snapshot")?;
+        let site = SiteFiles::write(self.snapshot, &records.socket).context("describing the server for the backup")?;
+        let inventory = Inventory::of(&RootedPath::open_root(self.snapshot)?).context("reading the snapshot")?;
         let mut arguments = vec![site.argument().into()];
         if inventory.file_with_large_attributes.is_some() {
             arguments.push(format!("--tag={LARGE_ATTRIBUTES}").into());
@@ -90,7 +78,7 @@ impl Job<'_> {
             arguments.push(self.exclusion(pattern)?);
         }
         if let Some(lacks) = inventory.lacks() {
-            self.observer.note(&format!("Warning: this backup lacks {lacks}."));
+            Terminal.note(&format!("Warning: this backup lacks {lacks}."));
         }
 
         // Choose between the two ways of tagging, and make the backup.
@@ -105,9 +93,9 @@ impl Job<'_> {
             // Changing a tag shows whether a new repository is append-only. If it is, both of the records that it keeps
             // are `complete`.
             let tags = [&saved.tags[..], &[saved.tree_tag()]].concat();
-            (saved, all) = retag(repository, &saved, &tags, self.observer)?;
+            (saved, all) = retag(repository, &saved, &tags, &Terminal)?;
         }
-        History::note_backup(&records, id.clone(), &saved, &all, self.observer)?;
+        History::note_backup(&records, id.clone(), &saved, &all)?;
 
         // The repository is append-only if it still has the record from before the change of tags, and refuses to
         // remove it.
@@ -121,9 +109,9 @@ impl Job<'_> {
             let kept = self
                 .keep
                 .map(|name| format!(" Give it `--keep-tag {KEEP}{name}`, or this backup expires there."));
-            self.observer.note(&format!(
+            Terminal.note(&format!(
                 "The repository is append-only, so its server must do the pruning, with `restic forget --prune --tag {COMPLETE},{FILE_SYSTEM}{}`.{}",
-                self.source.file_system_created_ns,
+                self.file_system_created_ns,
                 kept.unwrap_or_default()
             ));
         }
@@ -143,7 +131,7 @@ impl Job<'_> {
 
     /// Returns the option that excludes what a pattern matches at the top of the snapshot, and nowhere else.
     fn exclusion(&self, pattern: OsString) -> Result<OsString> {
-        let top = std::fs::canonicalize(self.source.path).context("the snapshot has ended")?;
+        let top = std::fs::canonicalize(self.snapshot).context("the snapshot has ended")?;
         Ok(OsString::from_iter([
             format!("--exclude={}/", literal(&top.to_string_lossy())).into(),
             pattern,
@@ -161,9 +149,8 @@ impl Job<'_> {
         last_number: u64,
     ) -> Result<(Backup, Vec<Backup>)> {
         let repository = self.repository;
-        let source = self.source;
-        locks::wait(repository, Need::SharedAccess, self.observer)?;
-        let before = repository.all(source.cluster)?;
+        locks::wait(repository, Need::SharedAccess, &Terminal)?;
+        let before = repository.all(self.cluster)?;
 
         // Prepare both sets of tags.
         let number = before
@@ -171,14 +158,14 @@ impl Job<'_> {
             .filter_map(|backup| backup.tagged(NUMBER))
             .fold(last_number, u64::max)
             .saturating_add(1);
-        let file_system = Some(source.file_system_created_ns).filter(|created_ns| *created_ns > 0);
+        let file_system = Some(self.file_system_created_ns).filter(|created_ns| *created_ns > 0);
         let origin = Vec::from_iter(
             file_system
                 .map(|created_ns| format!("{FILE_SYSTEM}{created_ns}"))
                 .into_iter()
                 .chain([format!("{NUMBER}{number}")]),
         );
-        let incomplete = [&[INCOMPLETE.to_owned(), source.node.to_owned()], &origin[..]].concat();
+        let incomplete = [&[INCOMPLETE.to_owned(), self.node.to_owned()], &origin[..]].concat();
         let mut complete = [&[COMPLETE.to_owned()], &origin[..]].concat();
         complete.extend(self.keep.map(|name| format!("{KEEP}{name}")));
         let configured = repository
@@ -201,18 +188,18 @@ impl Job<'_> {
 
         // restic runs in the snapshot's parent, because it then also saves the owner and mode of the top directory.
         // With the cluster's name as the host, it builds on the previous backup, whichever node made that.
-        let mut backup = repository.restic(&["backup", "--host", source.cluster, "--tag", &tags.join(",")]);
+        let mut backup = repository.restic(&["backup", "--host", self.cluster, "--tag", &tags.join(",")]);
         backup
             .arg(self.exclusion(SET_ASIDE.into())?)
             .args(arguments)
             .args(options)
             .arg(SNAPSHOT);
         let outcome = repository
-            .finish(backup.current_dir(source.path.join("..")))
+            .finish(backup.current_dir(self.snapshot.join("..")))
             .and_then(|()| {
                 // A snapshot can end early. The backup counts only if the snapshot is still readable afterwards.
-                let first = source
-                    .path
+                let first = self
+                    .snapshot
                     .read_dir()
                     .and_then(|mut entries| entries.next().transpose());
                 first.map(drop).context("the snapshot has ended")
@@ -221,7 +208,7 @@ impl Job<'_> {
         // restic's exit code is not trusted: the new backup must be found in the repository.
         let before = HashSet::<_>::from_iter(before.iter().map(|backup| &backup.id));
         let find_new = || {
-            let all = repository.all(source.cluster)?;
+            let all = repository.all(self.cluster)?;
             let saved = all
                 .iter()
                 .find(|backup| !before.contains(&backup.id) && tags.iter().all(|tag| backup.has(tag)));
@@ -236,7 +223,7 @@ impl Job<'_> {
             let (saved, _) = outcome.and_then(|()| find_new())?;
             complete.extend(saved.has(LARGE_ATTRIBUTES).then(|| LARGE_ATTRIBUTES.to_owned()));
             complete.push(saved.tree_tag());
-            return retag(repository, &saved, &complete, self.observer).context("marking the backup as complete");
+            return retag(repository, &saved, &complete, &Terminal).context("marking the backup as complete");
         }
 
         // The backup is tagged `complete` already, so that must be withdrawn if restic has failed or saved too little.
@@ -245,7 +232,7 @@ impl Job<'_> {
             Err(error) => return outcome.and(Err(error)),
         };
         if let Err(error) = outcome.and_then(|()| ensure_whole(repository, &found.0, drop)) {
-            retag(repository, &found.0, &incomplete, self.observer)
+            retag(repository, &found.0, &incomplete, &Terminal)
                 .with_context(|| format!("{error:#}; marking the backup as incomplete"))?;
             return Err(error);
         }
@@ -280,9 +267,10 @@ fn retag(
 
 /// Fails if the repository is known to be append-only. A release would only add a second record there, and the one with
 /// the tag `keep=` would stay.
-pub fn check_releasable(repository: &Repository, name: &str, socket: &Path, settings: &Path) -> Result<()> {
+pub fn check_releasable(repository: &Repository, name: &str, target: &Target) -> Result<()> {
+    let AppendOnly(append_only) = Records::new(target, repository)?.read()?;
     ensure!(
-        !is_append_only(repository, &Records::new(socket, repository, settings))?,
+        append_only.is_none() || append_only != Some(repository.id()?),
         "the repository is append-only. Run `restic tag --remove {KEEP}{name}` on its server instead"
     );
     Ok(())

@@ -5,6 +5,7 @@
 //! `docs/internals/formats.md` lists its tags.
 
 pub(crate) mod checksums;
+pub(crate) mod choice;
 pub(crate) mod deleted;
 pub(crate) mod download;
 pub(crate) mod history;
@@ -23,13 +24,14 @@ mod upkeep;
 pub use download::check_room;
 pub(crate) use download::download;
 pub use history::check_current;
-pub use job::{Job, Source, check_name, check_releasable, release};
+pub use job::{Job, check_name, check_releasable, release};
 pub use origin::{Backup, Listed, Origin};
 pub(crate) use repository::names_repository;
 pub use repository::{Failed, Repository};
 pub(crate) use site::Site;
 pub use site::SiteFiles;
 pub use standalone::Standalone;
+pub(crate) use state::settings_file;
 pub use upkeep::{Occasion, Upkeep};
 
 /// The name of the snapshot, and so of the directory at the top of each backup.

@@ -20,11 +20,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Backup, Repository};
 use crate::restore::{SavedClasses, paths_and_classes};
-use holdfast_cluster::Observer;
+use holdfast_cluster::Observer as _;
 use holdfast_cluster::client::nodes::Nodes;
 use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
 use holdfast_cluster::server::file_copy::tree::put_entry;
 use holdfast_cluster::server::file_copy::{own_access, put};
+use holdfast_cluster::terminal::output::Terminal;
 
 /// The name of the site directory, at the top of the backup.
 pub(super) const DIRECTORY: &str = "holdfast-site";
@@ -188,7 +189,7 @@ impl SiteFiles {
     }
 
     /// Creates and fills the directory. A failure to fill it is only a warning, so that the data is backed up anyway.
-    pub fn write(snapshot: &Path, socket: &Path, observer: &dyn Observer) -> Result<Self> {
+    pub fn write(snapshot: &Path, socket: &Path) -> Result<Self> {
         let parent = RootedPath::open_root(snapshot.ancestors().nth(2).context("the snapshot has no parent")?)?;
         let mut this = Self {
             directory: parent.join(DIRECTORY),
@@ -197,7 +198,7 @@ impl SiteFiles {
         unless_missing(this.directory.remove_tree())?;
         this.directory.create_directory()?;
         if let Err(error) = this.fill(snapshot, socket) {
-            observer.note(&format!(
+            Terminal.note(&format!(
                 "Warning: this backup has all data, but not all of the server's settings: {error:#}"
             ));
             this.lacks = Some(format!("some of the server's settings or lists: {error:#}"));

@@ -12,19 +12,20 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_health::status::words;
-use holdfast_system::clock::Clock;
+use holdfast_system::clock::unix_ms;
 use holdfast_system::escape;
 use holdfast_system::program::Output;
 use holdfast_system::safe_path::RootedPath;
 use rustix::fs::{FlockOperation, RenameFlags};
 
+use super::choice::choose;
 use super::deleted::Filter;
-use super::download::download;
 use super::holds::Holds;
 use super::origin::now;
-use super::{Backup, Failed, Repository, SNAPSHOT, check_room, checksums, site, site::Site};
-use crate::restore::{DATABASE_MARKERS, Extent, Rules, Selection, aside};
-use holdfast_cluster::Observer;
+use super::{Backup, Failed, Repository, SNAPSHOT, check_room, checksums, download, site, site::Site};
+use crate::restore::{DATABASE_MARKERS, Extent, Options, Rules, Selection, aside};
+use holdfast_cluster::commands::screen::Screen;
+use holdfast_cluster::procedure::Console as _;
 use holdfast_setup::import::attributes;
 
 /// The name of the work directory, or its suffix. See `Standalone::directories`.
@@ -38,13 +39,13 @@ const DAMAGED: &str =
 
 pub struct Standalone<'a> {
     pub repository: &'a Repository,
+    /// The absolute path of `--to`.
     pub to: &'a Path,
-    pub except: &'a [PathBuf],
-    pub without_archive: bool,
-    pub dry_run: bool,
-    pub observer: &'a dyn Observer,
-    /// Shows a line of the result.
-    pub say: &'a dyn Fn(&str),
+    pub options: &'a Options,
+}
+
+fn say(line: &str) {
+    Screen::default().say(line);
 }
 
 /// What the selected part of a backup contains.
@@ -64,9 +65,26 @@ struct Contents {
 }
 
 impl Standalone<'_> {
-    /// Restores the backup that `choose` returns. `choose` gets the id of the backup that an earlier run has begun, if
-    /// there is one.
-    pub fn run(&self, choose: impl FnOnce(Option<&str>) -> Result<Backup>) -> Result<()> {
+    /// Finds the backup. `begun` is the id of the one that an earlier run has begun, if there is one.
+    fn backup(&self, begun: Option<&str>) -> Result<Backup> {
+        let Options { host, backup, yes, .. } = self.options;
+        let hosts = self
+            .repository
+            .hosts()
+            .context("the repository cannot be opened. Check its address and its password. Nothing was changed")?;
+        ensure!(
+            host.is_some() || hosts.len() < 2,
+            "the repository has backups of several clusters, so name one with --host: {hosts:?}"
+        );
+        let host = host
+            .as_ref()
+            .or(hosts.first())
+            .context("the repository has no complete backup")?;
+        let wanted = backup.as_deref().or(begun).unwrap_or("latest");
+        choose(self.repository.complete(host, 0)?, wanted, host, !yes)
+    }
+
+    pub fn run(&self) -> Result<()> {
         let name = escape::path(self.to);
         let (target, work) = self.directories().with_context(|| format!("--to {name}"))?;
 
@@ -79,22 +97,22 @@ impl Standalone<'_> {
             let id = id.with_context(|| format!("{name} is not empty. Nothing was changed"))?;
             Some(id.to_string_lossy().into_owned())
         };
-        let backup = &choose(begun.as_deref())?;
+        let backup = &self.backup(begun.as_deref())?;
         ensure!(
             begun.as_ref().is_none_or(|id| *id == backup.id),
             "{name} has a part of another backup. Repeat the command without an id, or use another directory"
         );
-        let age = words::duration(Clock::read().now_unix_ms.saturating_sub(backup.unix_ms()) / 1000);
+        let age = words::duration(unix_ms().saturating_sub(backup.unix_ms()) / 1000);
         let age = (!backup.is_in_future(now())).then(|| format!(" It is {age} old."));
-        (self.say)(&format!(
+        say(&format!(
             "Restoring backup {backup} into {name}.{}",
             age.unwrap_or_default()
         ));
 
         // Check the backup and the free space, and show what the PBX needs, before anything is written.
-        let selection = Selection::new(self.to, &[], self.except)?;
+        let selection = Selection::new(self.to, &[], &self.options.except)?;
         let site = Site::of(self.repository, backup).unwrap_or_else(|error| {
-            (self.say)(&format!(
+            say(&format!(
                 "WARNING: the backup's description of the server cannot be read: {error:#}."
             ));
             None
@@ -104,10 +122,10 @@ impl Standalone<'_> {
             check_room(&work.parent().context("it has no parent")?, contents.bytes)
                 .with_context(|| format!("{name} is too small. Nothing was changed"))?;
         }
-        self.describe(site.as_ref(), &contents);
-        if self.dry_run {
+        describe(site.as_ref(), &contents);
+        if self.options.dry_run {
             self.describe_holds(backup)?;
-            (self.say)("Nothing was changed, because this was a dry run.");
+            say("Nothing was changed, because this was a dry run.");
             return Ok(());
         }
         work.create_directory()?;
@@ -204,32 +222,17 @@ impl Standalone<'_> {
         Ok(found)
     }
 
-    fn describe(&self, site: Option<&Site>, contents: &Contents) {
-        (self.say)("The PBX needs:");
-        let unknown = ["The same software and address as before. This backup tells neither.".to_owned()];
-        site.map_or(&unknown[..], |site| &site.needs)
-            .iter()
-            .for_each(|line| (self.say)(&format!("  {line}")));
-        let owners = Vec::from_iter(contents.owners.iter().map(|(uid, gid)| format!("{uid}:{gid}")));
-        (self.say)(&format!(
-            "  Owners of the files, as user id:group id: {}",
-            owners.join(" ")
-        ));
-    }
-
     fn describe_holds(&self, backup: &Backup) -> Result<()> {
         let holds = Holds::of(self.repository, backup)?;
         let lines = holds.describe(true);
-        lines.iter().for_each(|line| (self.say)(line));
+        lines.iter().for_each(|line| say(line));
         if !lines.is_empty() {
-            (self.say)(
+            say(
                 "Nothing enforces these holds in a plain directory. A later cluster without the old archive needs them set again.",
             );
         }
         if holds.may_lack_some() {
-            (self.say)(
-                "WARNING: the backups do not list all legal holds. Only the archive has them, if there were any.",
-            );
+            say("WARNING: the backups do not list all legal holds. Only the archive has them, if there were any.");
         }
         Ok(())
     }
@@ -250,16 +253,7 @@ impl Standalone<'_> {
                 selection,
                 ..Rules::default()
             };
-            let files = download(
-                repository,
-                backup,
-                &rules,
-                empty,
-                target,
-                &work.join(part),
-                self.observer,
-            )
-            .map_err(|error| {
+            let files = download(repository, backup, &rules, empty, target, &work.join(part)).map_err(|error| {
                 if error.is::<Failed>() {
                     error.context(DAMAGED)
                 } else {
@@ -267,10 +261,11 @@ impl Standalone<'_> {
                 }
             })?;
             if has_recordings {
-                let mut filter = Filter::new(repository, backup, &files, work, self.say)?;
-                let archives = filter.ask_backups(repository, backup, self.without_archive, self.say)?;
+                let mut filter = Filter::new(repository, backup, &files, work, &Screen::default())?;
+                let archives =
+                    filter.ask_backups(repository, backup, self.options.without_archive, &Screen::default())?;
                 filter.ask_archives(&archives)?;
-                filter.apply()?.iter().for_each(|line| (self.say)(line));
+                filter.apply()?.iter().for_each(|line| say(line));
             }
             anyhow::Ok(files)
         };
@@ -316,7 +311,7 @@ impl Standalone<'_> {
             );
         }
         rustix::fs::syncfs(target.open_directory()?)?;
-        (self.say)(
+        say(
             "The database and the settings are restored and verified. Make sure that the old site is off, then start the PBX.",
         );
         self.describe_holds(backup)?;
@@ -335,7 +330,7 @@ impl Standalone<'_> {
             merge(&verified("recordings", files)?, target, Pbx::MayRun)?;
             rustix::fs::syncfs(target.open_directory()?)?;
         }
-        (self.say)("The restore is complete.");
+        say("The restore is complete.");
         Ok(())
     }
 
@@ -366,15 +361,28 @@ impl Standalone<'_> {
             .arg(directory.path_for_child())
             .output_to(Output::Discarded);
         if self.repository.finish(&mut restore).is_err() {
-            (self.say)("WARNING: some of the server's own files are damaged. Do not use those that restic has named.");
+            say("WARNING: some of the server's own files are damaged. Do not use those that restic has named.");
         }
-        (self.say)(&format!(
+        say(&format!(
             "The server's own files, such as its compose file, are in {}/{}.",
             escape::path(path),
             site::DIRECTORY
         ));
         Ok(())
     }
+}
+
+fn describe(site: Option<&Site>, contents: &Contents) {
+    say("The PBX needs:");
+    let unknown = ["The same software and address as before. This backup tells neither.".to_owned()];
+    site.map_or(&unknown[..], |site| &site.needs)
+        .iter()
+        .for_each(|line| say(&format!("  {line}")));
+    let owners = Vec::from_iter(contents.owners.iter().map(|(uid, gid)| format!("{uid}:{gid}")));
+    say(&format!(
+        "  Owners of the files, as user id:group id: {}",
+        owners.join(" ")
+    ));
 }
 
 #[derive(Clone, Copy, PartialEq)]

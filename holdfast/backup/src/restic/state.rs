@@ -3,7 +3,7 @@
 //! The *register* has the values that the nodes share outside the log (docs/internals/adr/0039-the-register.md). A
 //! *turn* is a claim on a job that the daemon holds for this process, so that no other node runs the job meanwhile.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use anyhow::{Context as _, Result};
@@ -15,10 +15,19 @@ use tokio::sync::oneshot;
 
 use super::Repository;
 use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
+use holdfast_cluster::server::SETTINGS_FILE;
+use holdfast_cluster::terminal::target::Target;
+use holdfast_config::defaults::CONFIG_FILE;
+
+/// Returns the path of the job's settings, which are next to the configuration file.
+pub(crate) fn settings_file(target: &Target) -> PathBuf {
+    let config = target.config.as_deref().unwrap_or(Path::new(CONFIG_FILE));
+    config.with_file_name(SETTINGS_FILE)
+}
 
 /// Access to the job's records, through the local daemon.
-pub(super) struct Records<'a> {
-    socket: &'a Path,
+pub(super) struct Records {
+    pub(super) socket: PathBuf,
     /// True if the caller uses the repository of the timer's job, which is what the records are about. For any other
     /// repository, they read as empty and are never written.
     pub(super) is_timer_repository: bool,
@@ -39,27 +48,27 @@ impl Turn {
     }
 }
 
-impl<'a> Records<'a> {
-    /// Opens the records for a command that uses this repository. It counts as the timer's if the job's `settings` name
+impl Records {
+    /// Opens the records for a command that uses this repository. It counts as the timer's if the job's settings name
     /// it, or if it has the id that the last check has seen.
-    pub(super) fn new(socket: &'a Path, repository: &Repository, settings: &Path) -> Self {
-        let has_same_id = || anyhow::Ok(Self::of_timer(socket).read::<Check>()?.repository == repository.id()?);
-        Self {
-            socket,
-            is_timer_repository: repository.is_configured_in(settings) || has_same_id().unwrap_or(false),
-        }
+    pub(super) fn new(target: &Target, repository: &Repository) -> Result<Self> {
+        let mut records = Self::of_timer(&target.resolve()?);
+        let has_same_id = || anyhow::Ok(records.read::<Check>()?.repository == repository.id()?);
+        records.is_timer_repository =
+            repository.is_configured_in(&settings_file(target)) || has_same_id().unwrap_or(false);
+        Ok(records)
     }
 
     /// Opens the records of the timer's repository.
-    pub(super) fn of_timer(socket: &'a Path) -> Self {
+    pub(super) fn of_timer(socket: &Path) -> Self {
         Self {
-            socket,
+            socket: socket.to_owned(),
             is_timer_repository: true,
         }
     }
 
     pub(super) fn read<T: State>(&self) -> Result<T> {
-        let status = block_on(async { Daemon::connect(self.socket.to_owned()).await?.cluster().await })?;
+        let status = block_on(async { Daemon::connect(self.socket.clone()).await?.cluster().await })?;
         Ok(if self.is_timer_repository {
             T::of(&Cluster::of(&status).orders)
         } else {
@@ -76,7 +85,7 @@ impl<'a> Records<'a> {
             value: serde_json::to_string(state)?,
         };
         block_on(async {
-            let daemon = Daemon::connect(self.socket.to_owned()).await?;
+            let daemon = Daemon::connect(self.socket.clone()).await?;
             let mut client = JobsClient::new(daemon.channel());
             daemon.answer(ANSWER_WITHIN, client.set_state(state)).await?;
             Ok(())
@@ -85,7 +94,7 @@ impl<'a> Records<'a> {
 
     /// Takes the turn at a job. Returns `None` if the job is running and `wait` is false.
     pub(super) fn take_turn(&self, job: &str, wait: bool) -> Result<Option<Turn>> {
-        let socket = self.socket.to_owned();
+        let socket = self.socket.clone();
         let request = TurnRequest {
             job: job.to_owned(),
             wait,

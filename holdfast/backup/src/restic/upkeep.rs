@@ -7,20 +7,23 @@
 //! `HOLDFAST_BACKUP_VERIFY_DAYS` days. The outcomes are records that the nodes share; `state` explains those, and the
 //! *turn* that keeps the other nodes out.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_health::status::backups::{AppendOnly, Attempts, Check, Prune, Share, State};
 use holdfast_health::status::words;
+use holdfast_system::clock::unix_ms;
 use serde::{Deserialize, Serialize};
 
+use super::choice::host_and_file_system;
 use super::locks::{self, Need};
 use super::origin::now;
 use super::state::{Records, Turn};
 use super::{Listed, Origin, Repository, SNAPSHOT, prune};
-use holdfast_cluster::Observer;
-use holdfast_system::clock::unix_ms;
+use holdfast_cluster::Observer as _;
+use holdfast_cluster::terminal::output::{Terminal, say};
+use holdfast_cluster::terminal::target::Target;
+use holdfast_proto::control::ClusterStatus;
 
 const TURN: &str = "backup-upkeep";
 const DAYS: &str = "HOLDFAST_BACKUP_VERIFY_DAYS";
@@ -41,17 +44,12 @@ pub enum Occasion {
 }
 
 pub struct Upkeep<'a> {
-    pub repository: &'a Repository,
-    pub cluster: &'a str,
-    pub node: &'a str,
+    repository: &'a Repository,
+    records: Records,
+    cluster: String,
+    node: String,
     /// The creation time of the cluster's file system, in nanoseconds.
-    pub file_system: u64,
-    pub socket: &'a Path,
-    /// The file with the job's settings.
-    pub settings: &'a Path,
-    pub observer: &'a dyn Observer,
-    /// Shows a line of the result.
-    pub say: &'a dyn Fn(&str),
+    file_system: u64,
 }
 
 /// The repository's id and the share of a check that has failed once and is being repeated. If that repetition is
@@ -63,20 +61,14 @@ impl State for Suspect {
     const NAME: &'static str = "suspect";
 }
 
-/// The upkeep while this node has the turn.
-struct Round<'a> {
-    upkeep: &'a Upkeep<'a>,
-    records: Records<'a>,
+/// This node's turn, with the repository's id and backups at its beginning.
+struct Round {
     turn: Turn,
-}
-
-/// The repository's id and backups at the beginning of a round.
-struct Found {
     id: String,
     listed: Vec<Listed>,
 }
 
-impl Found {
+impl Round {
     fn newest_unix_ms(&self) -> u64 {
         self.listed
             .iter()
@@ -85,71 +77,74 @@ impl Found {
     }
 }
 
-impl Upkeep<'_> {
+impl<'a> Upkeep<'a> {
+    pub fn new(repository: &'a Repository, status: ClusterStatus, target: &Target) -> Result<Self> {
+        let (cluster, file_system) = host_and_file_system(&status, None);
+        Ok(Self {
+            repository,
+            records: Records::new(target, repository)?,
+            cluster,
+            node: status.asked,
+            file_system,
+        })
+    }
+
     /// Takes the turn and lists the backups. Returns `None` if it does not get the turn; see `Records::take_turn`.
-    fn begin(&self, wait: bool) -> Result<Option<(Round<'_>, Found)>> {
-        let records = Records::new(self.socket, self.repository, self.settings);
-        let Some(turn) = records.take_turn(TURN, wait)? else {
+    fn begin(&self, wait: bool) -> Result<Option<Round>> {
+        let Some(turn) = self.records.take_turn(TURN, wait)? else {
             return Ok(None);
         };
         let find = || {
-            anyhow::Ok(Found {
-                id: self.repository.id()?,
-                listed: self.repository.classified(self.cluster, self.file_system)?,
-            })
+            anyhow::Ok((
+                self.repository.id()?,
+                self.repository.classified(&self.cluster, self.file_system)?,
+            ))
         };
         // If the repository cannot be read, record an unfinished attempt. A check that can never begin is then reported
         // like one that never finishes.
-        let found = find().or_else(|error| {
-            let mut check: Check = records.read()?;
+        let (id, listed) = find().or_else(|error| {
+            let mut check: Check = self.records.read()?;
             check.attempts.begin(unix_ms());
-            records.write(&check).and(Err(error))
+            self.records.write(&check).and(Err(error))
         })?;
-        Ok(Some((
-            Round {
-                upkeep: self,
-                records,
-                turn,
-            },
-            found,
-        )))
+        Ok(Some(Round { turn, id, listed }))
     }
 
     /// Checks and prunes the repository if that is due. It fails as long as the last check has failed.
     pub fn after_backup(&self, occasion: Occasion) -> Result<()> {
-        let Some((round, found)) = self.begin(false)? else {
+        let Some(round) = self.begin(false)? else {
             return Ok(());
         };
-        let check: Check = round.records.read()?;
+        let check: Check = self.records.read()?;
         let is_repeated = occasion == Occasion::Operator && check.attempts.is_open();
         let is_checked =
-            round.records.is_timer_repository && (is_repeated || check.is_due(&found.id, found.newest_unix_ms()));
+            self.records.is_timer_repository && (is_repeated || check.is_due(&round.id, round.newest_unix_ms()));
         if is_checked {
-            round.check(&found, false)?;
+            self.check_share(&round, false)?;
         } else if let Some(failure) = check.attempts.failure {
             bail!("the last check of the repository {failure}. Run `holdfast backup check`");
         }
-        let Prune(last) = round.records.read()?;
+        let Prune(last) = self.records.read()?;
         if occasion == Occasion::Timer && last.failure.is_some() && last.ended_unix_ms.abs_diff(unix_ms()) < RETRY_MS {
             return Ok(());
         }
         let is_first_failure = last.failure.is_none();
-        let pruned = round
-            .prune(&found, last, is_checked)
+        let pruned = self
+            .prune(&round, last, is_checked)
             .context("the expired backups were not removed");
         // A prune may fail because the repository is damaged, so its first failure is followed by a check.
         if pruned.is_err() && is_first_failure && !is_checked {
-            round.check(&found, false)?;
+            self.check_share(&round, false)?;
         }
         pruned
     }
 
     /// Checks the repository now. It waits while another node checks or prunes it.
     pub fn check(&self, reads_all: bool) -> Result<()> {
-        let (round, found) = self
+        let round = self
             .begin(true)?
             .context("the daemon stopped while the check waited for its turn; try again")?;
-        round.check(&found, reads_all)
+        self.check_share(&round, reads_all)
     }
 
     fn days(&self) -> Result<u16> {
@@ -164,7 +159,7 @@ impl Upkeep<'_> {
 
     fn run_check(&self, Share { part, parts }: Share) -> Result<()> {
         // The repository's own server may be pruning.
-        locks::wait(self.repository, Need::SharedAccess, self.observer)?;
+        locks::wait(self.repository, Need::SharedAccess, &Terminal)?;
         let subset = (parts > 0).then(|| format!("--read-data-subset={part}/{parts}"));
         self.repository
             .finish(self.repository.reader(&["check", "--quiet"]).args(subset))
@@ -176,52 +171,47 @@ impl Upkeep<'_> {
             .err()
             .map(|error| format!("failed on {}: {error:#}", self.node))
     }
-}
 
-impl Round<'_> {
     /// Runs one check and records its outcome. A failure counts only if it happens twice.
-    fn check(&self, found: &Found, reads_all: bool) -> Result<()> {
-        let upkeep = self.upkeep;
+    fn check_share(&self, round: &Round, reads_all: bool) -> Result<()> {
         let mut check = self.records.read::<Check>()?;
-        let days = upkeep.days();
+        let days = self.days();
         let share = match self.records.read::<Suspect>()?.0 {
             _ if reads_all => Share { part: 1, parts: 1 },
-            Some((id, share)) if id == found.id => share,
-            _ => check.next_share(&found.id, *days.as_ref().unwrap_or(&0)),
+            Some((id, share)) if id == round.id => share,
+            _ => check.next_share(&round.id, *days.as_ref().unwrap_or(&0)),
         };
         // Record the attempt first, so that one that never ends is noticed. Another repository's success does not
         // count.
-        if check.repository != found.id {
+        if check.repository != round.id {
             check.attempts.succeeded_unix_ms = None;
         }
         check.attempts.begin(unix_ms());
         self.records.write(&check)?;
         let outcome = days.and_then(|_| {
-            let has_backup = found.listed.iter().any(|listed| listed.backup.is_complete());
+            let has_backup = round.listed.iter().any(|listed| listed.backup.is_complete());
             ensure!(has_backup, "the repository has no complete backup of this cluster");
-            upkeep.run_check(share).or_else(|_| {
-                self.records.write(&Suspect(Some((found.id.clone(), share))))?;
-                upkeep
-                    .observer
-                    .note("The check has failed. Repeating it, because a backup or the network can disturb it.");
+            self.run_check(share).or_else(|_| {
+                self.records.write(&Suspect(Some((round.id.clone(), share))))?;
+                Terminal.note("The check has failed. Repeating it, because a backup or the network can disturb it.");
                 let _ = crossbeam_channel::after(REPEAT_AFTER).recv();
-                upkeep.run_check(share)
+                self.run_check(share)
             })
         });
         ensure!(
-            !self.turn.is_lost(),
+            !round.turn.is_lost(),
             "the check does not count, because the daemon stopped meanwhile"
         );
-        check.repository = found.id.clone();
-        check.backup_unix_ms = found.newest_unix_ms();
+        check.repository = round.id.clone();
+        check.backup_unix_ms = round.newest_unix_ms();
         check.share = share;
-        check.attempts.end(upkeep.failure(&outcome), unix_ms());
+        check.attempts.end(self.failure(&outcome), unix_ms());
         self.records.write(&check)?;
         self.records.write(&Suspect(None))?;
         outcome.context(
             "the check of the repository has failed, so its backups may not restore. `holdfast status` says what to do",
         )?;
-        (upkeep.say)(&match share {
+        let _ = say(&match share {
             Share { parts: 0, .. } => "The repository's structure is verified. No data was read.".to_owned(),
             Share { parts: 1, .. } => "The repository's structure and all of its data are verified.".to_owned(),
             Share { part, parts } => {
@@ -232,33 +222,32 @@ impl Round<'_> {
     }
 
     /// Removes the expired backups and records the outcome. `is_daily` is true if this round has also run a check.
-    fn prune(&self, found: &Found, mut attempts: Attempts, is_daily: bool) -> Result<()> {
-        let outcome = self.remove_expired(found, &mut attempts, is_daily);
+    fn prune(&self, round: &Round, mut attempts: Attempts, is_daily: bool) -> Result<()> {
+        let outcome = self.remove_expired(round, &mut attempts, is_daily);
         if outcome.is_err() || attempts.is_open() {
-            attempts.end(self.upkeep.failure(&outcome), unix_ms());
+            attempts.end(self.failure(&outcome), unix_ms());
             self.records.write(&Prune(attempts))?;
         }
         outcome
     }
 
-    fn remove_expired(&self, found: &Found, attempts: &mut Attempts, is_daily: bool) -> Result<()> {
-        let upkeep = self.upkeep;
-        let repository = upkeep.repository;
-        let is_append_only = self.records.read::<AppendOnly>()?.0.as_ref() == Some(&found.id);
+    fn remove_expired(&self, round: &Round, attempts: &mut Attempts, is_daily: bool) -> Result<()> {
+        let repository = self.repository;
+        let is_append_only = self.records.read::<AppendOnly>()?.0.as_ref() == Some(&round.id);
         if is_append_only && !is_daily {
             return Ok(());
         }
-        let mut ids = prune::due(repository, &found.listed, upkeep.file_system, now())?;
+        let mut ids = prune::due(repository, &round.listed, self.file_system, now())?;
         // An earlier attempt that is still open may have removed its backups but not their data, so it is completed
         // even if nothing is due.
         if ids.is_empty() && (is_append_only || !attempts.is_open()) {
             return Ok(());
         }
-        locks::wait(repository, Need::ExpiredLocksRemoved, upkeep.observer)?;
+        locks::wait(repository, Need::ExpiredLocksRemoved, &Terminal)?;
         // The turn at the backup job makes the backups on all nodes wait during the prune.
         let count = ids.len();
         let _backup_turn = self.records.take_turn(SNAPSHOT, true)?;
-        ensure!(!self.turn.is_lost(), "the daemon stopped meanwhile");
+        ensure!(!round.turn.is_lost(), "the daemon stopped meanwhile");
         // One attempt a day shows whether the repository still is append-only.
         if is_append_only {
             if !prune::try_forget(repository, &ids.remove(0))? {
@@ -269,7 +258,7 @@ impl Round<'_> {
         attempts.begin(unix_ms());
         self.records.write(&Prune(attempts.clone()))?;
         prune::remove(repository, &ids)?;
-        (upkeep.say)(&format!("Removed {}.", words::count(count as u64, "expired backup")));
+        let _ = say(&format!("Removed {}.", words::count(count as u64, "expired backup")));
         Ok(())
     }
 }

@@ -13,6 +13,7 @@ pub mod aside;
 mod classes;
 mod compare;
 pub mod marker;
+mod options;
 mod plan;
 mod selection;
 #[cfg(test)]
@@ -20,6 +21,8 @@ mod tests;
 
 pub(crate) use classes::SavedClasses;
 pub use compare::{Comparison, Rules};
+pub use options::Options;
+pub(crate) use options::WORK_DIR;
 pub(crate) use plan::paths_and_classes;
 pub use plan::{Action, Plan};
 pub(crate) use selection::Extent;

@@ -2,7 +2,7 @@
 
 use holdfast_proto::control::Snapshot;
 use holdfast_system::clock::unix_ms;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,23 +98,19 @@ pub struct Registry {
 }
 
 impl Registry {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     pub fn list(&self) -> Vec<Snapshot> {
-        let state = self.state();
+        let state = self.state.lock();
         let entries = state.entries.values();
         entries.map(|entry| entry.state.borrow().clone()).collect()
     }
 
     pub(super) fn find(&self, name: &str) -> Option<Arc<Entry>> {
-        self.state().entries.get(name).cloned()
+        self.state.lock().entries.get(name).cloned()
     }
 
     /// Reserves the name until the reservation is dropped. An empty name is replaced by the current time in UTC.
     pub(super) fn reserve(&self, name: &str, temporary: bool) -> Result<Reservation<'_>, Status> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(why) = state.closed_because {
             return Err(Status::unavailable(why));
         }
@@ -154,7 +150,7 @@ impl Registry {
     /// Ends all snapshots, which releases the store, and refuses new ones.
     pub async fn close(&self, why: &'static str) {
         let entries: Vec<_> = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.closed_because = Some(why);
             state.entries.values().cloned().collect()
         };
@@ -175,7 +171,7 @@ pub(super) struct Reservation<'a> {
 
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        self.registry.state().entries.remove(&self.entry.name);
+        self.registry.state.lock().entries.remove(&self.entry.name);
         self.entry.is_gone.send_replace(true);
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_proto::control::ClusterStatus;
 use holdfast_recordings::deletions::KEPT_FOR_MS;
-use holdfast_system::clock::Clock;
+use holdfast_system::clock::unix_ms;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 
@@ -15,7 +15,7 @@ use crate::restic::{self, Backup, Repository};
 use crate::restore::Rules;
 use holdfast_cluster::procedure::Context;
 
-pub(super) struct Download<'a> {
+pub(crate) struct Download<'a> {
     pub repository: &'a Repository,
     pub backup: &'a Backup,
     /// The archive of the recordings is not asked which recordings have been deleted.
@@ -26,7 +26,7 @@ pub(super) struct Download<'a> {
 
 impl Download<'_> {
     /// Downloads the backup into `work`, and returns the directory there that corresponds to the top of the mount.
-    pub(super) fn run(
+    pub(crate) fn run(
         &self,
         cx: &Context<'_>,
         rules: &Rules,
@@ -35,15 +35,14 @@ impl Download<'_> {
     ) -> Result<RootedPath> {
         let repository = self.repository;
         let backup = self.backup;
-        let say = &|line: &str| cx.say(line);
-        let files = restic::download(repository, backup, rules, &[], mount, work, cx.console)?;
-        let mut filter = Filter::new(repository, backup, &files, work, say)?;
+        let files = restic::download(repository, backup, rules, &[], mount, work)?;
+        let mut filter = Filter::new(repository, backup, &files, work, cx.console)?;
         // The cluster remembers only the recent deletions in its own file system. For an older or a foreign backup,
         // later backups and the archives, which know all deletions, are asked too.
         filter.ask_cluster(&cx.socket)?;
-        let is_recent = backup.made_unix_ms() + KEPT_FOR_MS > Clock::read().now_unix_ms;
+        let is_recent = backup.made_unix_ms() + KEPT_FOR_MS > unix_ms();
         if !(is_recent && backup.file_system() == Some(self.file_system)) {
-            let mut archives = filter.ask_backups(repository, backup, self.without_archive, say)?;
+            let mut archives = filter.ask_backups(repository, backup, self.without_archive, cx.console)?;
             archives.extend(cx.config().ok().and_then(|config| config.recordings.archive));
             if !self.without_archive {
                 filter.ask_archives(&archives)?;

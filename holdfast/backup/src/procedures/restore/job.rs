@@ -25,15 +25,12 @@ use super::download::{Download, work_directory};
 use crate::restic::deleted::Filter;
 use crate::restic::{Repository, Site, check_room, checksums};
 use crate::restore::marker::{Marker, active_here, lock, name_by_time};
-use crate::restore::{Comparison, Rules, SavedClasses};
+use crate::restore::{Comparison, Rules, SavedClasses, WORK_DIR};
 use holdfast_cluster::client::block_on;
 use holdfast_cluster::procedure::Context;
 use holdfast_cluster::procedure::runner::{Action, Superseded};
 
 const RECORDED_WITHIN: Duration = Duration::from_secs(20);
-/// The download goes here if this node lacks the operator's `--work-dir`.
-const WORK_DIR: &str = "/var/cache";
-
 #[derive(Serialize, Deserialize)]
 pub struct Job {
     pub(super) marker: Marker,
