@@ -1,18 +1,15 @@
 //! Checks rules 8 to 11 of `lib.rs` (expiry, legal holds and restores) in random histories. These include edited
 //! settings, wrong clocks, failovers and the loss of the whole cluster.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 
 use bytes::Bytes;
 use holdfast_proto::backups::CarriedList;
 use holdfast_proto::recordings::{ExpiryPolicy, LegalHold};
-use parking_lot::Mutex;
 
 use super::seams::Cluster;
 use super::world::{Node, World};
-use super::{MUTATION, Mutation, SEEDS, now, prompts};
+use super::{Mutation, assert_found, assert_no_violation, now, prompts};
 use crate::archive::Archive;
 use crate::policy::{self, Deadline, PLAUSIBLE_FROM_MS, Permit, Timekeeper};
 use crate::purge::expired::Survey;
@@ -442,46 +439,38 @@ fn is_prompt(path: &Bytes) -> bool {
     path.starts_with(b"mixed") && path.ends_with(b"prompt.wav")
 }
 
-/// Runs the history of one seed, and returns the violation that it finds.
-fn run(seed: u64) -> Option<String> {
-    let history = || {
-        let mut site = Site {
-            cluster: Cluster(Rc::new(RefCell::new(World::new(seed))), Mutex::default()),
-            timekeeper: Timekeeper::default(),
-            period_ms: 4 * DAY_MS,
-            confirmed_ms: None,
-            uploaded: BTreeMap::new(),
-            held: BTreeSet::new(),
-            known_cases: BTreeSet::new(),
-            touched: BTreeSet::new(),
-            deleted: BTreeSet::new(),
-            backup: (0, Vec::new()),
-            carried: CarriedList::default(),
-        };
-        site.cluster.world().now_ms = PLAUSIBLE_FROM_MS + 365 * DAY_MS;
-        site.restore();
-        for _ in 0..STEPS {
-            // A step may fail. The rules must hold all the same.
-            let _ = site.step();
-            let mut world = site.cluster.world();
-            if world.fuel == 0 {
-                // The daemon has crashed, which loses its memory and the records that were not synced.
-                (world.records, site.timekeeper) = (world.durable.clone(), Timekeeper::default());
-            }
-        }
-        site.settle().unwrap();
+/// Runs the history of one seed, and panics at a violation.
+fn run(seed: u64) {
+    let mut site = Site {
+        cluster: Cluster::new(World::new(seed)),
+        timekeeper: Timekeeper::default(),
+        period_ms: 4 * DAY_MS,
+        confirmed_ms: None,
+        uploaded: BTreeMap::new(),
+        held: BTreeSet::new(),
+        known_cases: BTreeSet::new(),
+        touched: BTreeSet::new(),
+        deleted: BTreeSet::new(),
+        backup: (0, Vec::new()),
+        carried: CarriedList::default(),
     };
-    let panic = std::panic::catch_unwind(history).err()?;
-    Some(format!(
-        "seed {seed}: {}",
-        panic.downcast_ref::<String>().map_or("see above", String::as_str)
-    ))
+    site.cluster.world().now_ms = PLAUSIBLE_FROM_MS + 365 * DAY_MS;
+    site.restore();
+    for _ in 0..STEPS {
+        // A step may fail. The rules must hold all the same.
+        let _ = site.step();
+        let mut world = site.cluster.world();
+        if world.fuel == 0 {
+            // The daemon has crashed, which loses its memory and the records that were not synced.
+            (world.records, site.timekeeper) = (world.durable.clone(), Timekeeper::default());
+        }
+    }
+    site.settle().unwrap();
 }
 
 #[test]
 fn expiry_holds_and_restores_follow_the_rules() {
-    let violations = Vec::from_iter(super::seeds().chain(KEPT_SEEDS).filter_map(run).take(10));
-    assert!(violations.is_empty(), "{violations:#?}");
+    assert_no_violation(run, &KEPT_SEEDS);
 }
 
 #[test]
@@ -499,10 +488,6 @@ fn a_mutation_of_each_rule_is_found() {
         (Mutation::ForgetDeletions, "came back"),
         (Mutation::OmitByName, "was left out"),
     ] {
-        MUTATION.set(Some(mutation));
-        assert!(
-            (0..SEEDS).filter_map(run).any(|found| found.contains(violation)),
-            "{mutation:?} was not found"
-        );
+        assert_found(run, mutation, violation);
     }
 }

@@ -80,6 +80,10 @@ fn prompts() -> Prompts {
 }
 
 impl Cluster {
+    fn new(world: World) -> Self {
+        Self(Rc::new(RefCell::new(world)), Mutex::default())
+    }
+
     fn world(&self) -> RefMut<'_, World> {
         self.0.borrow_mut()
     }
@@ -380,49 +384,61 @@ impl Cluster {
     }
 }
 
-/// Returns the violation that the history of this seed finds.
-fn run(seed: u64) -> Option<String> {
-    let history = || {
-        let cluster = Cluster(Rc::new(RefCell::new(World::new(seed))), Mutex::default());
-        cluster.begin_with_the_old_release();
-        cluster.world().rearranges = seed % 4 == 1;
-        for _ in 0..STEPS {
-            // A step may fail. The rules must hold all the same.
-            let _ = cluster.step();
-            let mut world = cluster.world();
-            if world.fuel == 0 && world.random_below(2) == 0 {
-                // The daemon has crashed, and the records that were not synced are lost.
-                world.records = world.durable.clone();
-            }
-            (world.named, world.named_id) = (None, None);
-            drop(world);
-            cluster.check();
+/// Runs the history of one seed, and panics at a violation.
+fn run(seed: u64) {
+    let cluster = Cluster::new(World::new(seed));
+    cluster.begin_with_the_old_release();
+    cluster.world().rearranges = seed % 4 == 1;
+    for _ in 0..STEPS {
+        // A step may fail. The rules must hold all the same.
+        let _ = cluster.step();
+        let mut world = cluster.world();
+        if world.fuel == 0 && world.random_below(2) == 0 {
+            // The daemon has crashed, and the records that were not synced are lost.
+            world.records = world.durable.clone();
         }
-        cluster.without_faults(|archive| cluster.settle(archive));
+        (world.named, world.named_id) = (None, None);
+        drop(world);
         cluster.check();
-    };
-    let panic = std::panic::catch_unwind(history).err()?;
-    Some(format!(
-        "seed {seed}: {}",
-        panic.downcast_ref::<String>().map_or("see above", String::as_str)
-    ))
+    }
+    cluster.without_faults(|archive| cluster.settle(archive));
+    cluster.check();
 }
 
-fn seeds() -> std::ops::Range<u64> {
+/// Returns the violation that the history of this seed finds.
+fn violation(history: fn(u64), seed: u64) -> Option<String> {
+    let panic = std::panic::catch_unwind(|| history(seed)).err()?;
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    let text = text.or(panic.downcast_ref::<&str>().copied());
+    Some(format!("seed {seed}: {}", text.unwrap_or("see above")))
+}
+
+fn assert_no_violation(history: fn(u64), kept_seeds: &[u64]) {
     let seeds = std::env::var("HOLDFAST_MODEL_SEEDS").unwrap_or(format!("0..{SEEDS}"));
     let (from, to) = seeds.split_once("..").expect("expected FROM..TO");
-    from.parse().unwrap()..to.parse().unwrap()
+    let seeds = (from.parse::<u64>().unwrap()..to.parse().unwrap()).chain(kept_seeds.iter().copied());
+    let violations = Vec::from_iter(seeds.filter_map(|seed| violation(history, seed)).take(10));
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
+/// Checks that the mutation makes one of the default seeds fail with the `expected` text.
+fn assert_found(history: fn(u64), mutation: Mutation, expected: &str) {
+    MUTATION.set(Some(mutation));
+    let mut violations = (0..SEEDS).filter_map(|seed| violation(history, seed));
+    assert!(
+        violations.any(|found| found.contains(expected)),
+        "{mutation:?} was not found"
+    );
 }
 
 #[test]
 fn the_rules_hold_in_random_histories() {
-    let violations = Vec::from_iter(seeds().chain(KEPT_SEEDS).filter_map(run).take(10));
-    assert!(violations.is_empty(), "{violations:#?}");
+    assert_no_violation(run, &KEPT_SEEDS);
 }
 
 #[test]
 fn a_prompt_that_leaves_a_mixed_directory_stays_for_a_whole_period() {
-    let cluster = Cluster(Rc::new(RefCell::new(World::new(0))), Mutex::default());
+    let cluster = Cluster::new(World::new(0));
     let entry_in = |is_wanted: fn(&[u8]) -> bool| loop {
         let mut world = cluster.world();
         let entry = (world.any_entry().0, "prompt.wav");
@@ -449,7 +465,7 @@ fn a_prompt_that_leaves_a_mixed_directory_stays_for_a_whole_period() {
 fn a_purge_keeps_an_object_that_an_upload_has_adopted_since_the_plan() {
     for (mutation, is_kept) in [(None, true), (Some(Mutation::TrustThePlan), false)] {
         MUTATION.set(mutation);
-        let cluster = Cluster(Rc::new(RefCell::new(World::new(0))), Mutex::default());
+        let cluster = Cluster::new(World::new(0));
         let entry = (0, "call.wav");
         let record = |modified_ms| {
             let content = Bytes::from("mute");
@@ -489,11 +505,6 @@ fn each_fault_is_found_when_it_is_put_back() {
         (Mutation::TrustTheAddress, "rule 2"),
         (Mutation::IgnoreRenamedDirectories, "rule 1"),
     ] {
-        MUTATION.set(Some(mutation));
-        let found = (0..SEEDS).filter_map(run).find(|found| found.contains(violation));
-        println!(
-            "{mutation:?}: {}",
-            found.unwrap_or_else(|| panic!("{mutation:?} was not found"))
-        );
+        assert_found(run, mutation, violation);
     }
 }

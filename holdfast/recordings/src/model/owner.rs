@@ -1,16 +1,13 @@
 //! Checks rule 12 of `lib.rs` in random histories of three clusters that are configured with one archive. The first
 //! has made the archive. The others are new clusters, or copies of the owner's disks.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::seams::Cluster;
 use super::world::{Node, Object, PERIOD_MS, World};
-use super::{MUTATION, Mutation, SEEDS, now, prompts};
+use super::{Mutation, assert_found, assert_no_violation, now, prompts};
 use crate::owner::OWNER;
 use crate::purge::{Choice, Purge};
 use crate::{Result, Volume as _, policy};
@@ -37,7 +34,7 @@ impl Sites {
             // Each cluster's recordings have contents and identities of their own.
             world.now_ms += 1_000_000 * number as u64;
             world.nodes.resize(1 + 200 * number, Node::default());
-            Cluster(Rc::new(RefCell::new(world)), Mutex::default())
+            Cluster::new(world)
         };
         let mut sites = Self {
             clusters: (0..CLUSTERS).map(cluster).collect(),
@@ -217,22 +214,15 @@ fn work(cluster: &Cluster, choice: usize) -> Result<Option<Bytes>> {
     Ok(None)
 }
 
-/// Runs the history of one seed, and returns the violation that it finds.
-fn run(seed: u64) -> Option<String> {
-    let history = || {
-        let mut sites = Sites::new(seed);
-        (0..STEPS).for_each(|_| sites.step());
-    };
-    let panic = std::panic::catch_unwind(history).err()?;
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    let text = text.or(panic.downcast_ref::<&str>().copied());
-    Some(format!("seed {seed}: {}", text.unwrap_or("see above")))
+/// Runs the history of one seed, and panics at a violation.
+fn run(seed: u64) {
+    let mut sites = Sites::new(seed);
+    (0..STEPS).for_each(|_| sites.step());
 }
 
 #[test]
 fn only_the_owner_changes_an_archive() {
-    let violations = Vec::from_iter(super::seeds().filter_map(run).take(10));
-    assert!(violations.is_empty(), "{violations:#?}");
+    assert_no_violation(run, &[]);
 }
 
 #[test]
@@ -264,10 +254,6 @@ fn a_mutation_of_the_ownership_is_found() {
         (Mutation::IgnoreTheServers, "rule 12"),
         (Mutation::TakeOverWithOldHolds, "rule 9"),
     ] {
-        MUTATION.set(Some(mutation));
-        assert!(
-            (0..SEEDS).filter_map(run).any(|found| found.contains(violation)),
-            "{mutation:?} was not found"
-        );
+        assert_found(run, mutation, violation);
     }
 }
