@@ -33,7 +33,7 @@ fn directory(settings: Option<&Settings>) -> Option<PathBuf> {
 }
 
 /// Looks for a copy in the directory that this node's settings name.
-pub async fn find(settings: Option<&Settings>, request: FindCopyRequest) -> FoundCopy {
+pub(crate) async fn find(settings: Option<&Settings>, request: FindCopyRequest) -> FoundCopy {
     let lookup = async {
         let directory = directory(settings).ok_or("its archive is not a directory")?;
         let shown = escape::path(&directory);

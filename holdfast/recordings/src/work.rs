@@ -15,7 +15,7 @@ use crate::backlog::Backlog;
 use crate::watch::Watchers;
 
 /// The most keys that `Work::missing` holds. An archive that has been lost may lack millions of copies.
-pub const MISSING_MAX: usize = 100_000;
+pub(crate) const MISSING_MAX: usize = 100_000;
 
 /// The pending work on recordings, and the locks that order it. It is kept only in memory, and a scan of the file
 /// system rebuilds it.
@@ -75,11 +75,11 @@ pub struct Report {
 
 /// The exclusive right to work on the archived copies of the file with this inode number. Dropping it releases the
 /// file.
-pub struct Claim<'a>(pub(crate) &'a Work, pub(crate) u64);
+pub(crate) struct Claim<'a>(pub(crate) &'a Work, pub(crate) u64);
 
 impl<'a> Claim<'a> {
     /// Claims the file. Returns `None` if another task has claimed it.
-    pub fn try_new(work: &'a Work, ino: u64) -> Option<Self> {
+    pub(crate) fn try_new(work: &'a Work, ino: u64) -> Option<Self> {
         let is_free = work.backlog.lock().claim(ino);
         is_free.then(|| Self(work, ino))
     }

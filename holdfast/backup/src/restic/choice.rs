@@ -12,7 +12,7 @@ use super::{Backup, Listed, Origin};
 
 /// Returns the restic host whose backups are meant, which is `host` or else this cluster, and the identity of this file
 /// system. The identity is 0 for another cluster's host.
-pub fn host_and_file_system(cluster: &ClusterStatus, host: Option<String>) -> (String, u64) {
+pub(crate) fn host_and_file_system(cluster: &ClusterStatus, host: Option<String>) -> (String, u64) {
     let mut nodes = cluster.nodes.iter().filter_map(|view| view.status.as_ref());
     let own = nodes
         .find(|node| node.name == cluster.asked)
@@ -24,7 +24,7 @@ pub fn host_and_file_system(cluster: &ClusterStatus, host: Option<String>) -> (S
 }
 
 /// Returns a line for each backup. The lines name the origins unless all backups are this file system's.
-pub fn describe<'a>(listed: impl IntoIterator<Item = &'a Listed> + Clone) -> String {
+pub(crate) fn describe<'a>(listed: impl IntoIterator<Item = &'a Listed> + Clone) -> String {
     let are_own = listed.clone().into_iter().all(|entry| entry.origin == Origin::Own);
     let line = |Listed { backup, origin }: &Listed| match are_own {
         true => backup.to_string(),
@@ -37,7 +37,7 @@ pub fn describe<'a>(listed: impl IntoIterator<Item = &'a Listed> + Clone) -> Str
 /// Picks a backup from `listed`, which is ordered oldest first. `wanted` is `latest`, the name of a kept backup, or
 /// the beginning of an id. If several file systems have backups under this host, `latest` is ambiguous, and the
 /// operator must choose.
-pub fn choose(mut listed: Vec<Listed>, wanted: &str, host: &str, may_ask: bool) -> Result<Backup> {
+pub(crate) fn choose(mut listed: Vec<Listed>, wanted: &str, host: &str, may_ask: bool) -> Result<Backup> {
     if wanted == "latest" {
         if let Some(misdated) = listed.iter().rfind(|entry| entry.is_misdated()) {
             Screen::default().say(&format!("Note: the repository has the backup {}.", misdated.backup));
