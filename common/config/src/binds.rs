@@ -32,24 +32,20 @@ impl Mounts {
         Self(mounts)
     }
 
-    pub(crate) fn has_one_at(&self, directory: &Path) -> bool {
-        self.device_at(directory).is_some()
+    fn at(&self, directory: &Path) -> Option<&Mount> {
+        let point = resolve_parent(directory);
+        self.0.iter().find(|it| it.point == point)
     }
 
     /// Returns the `Mount::device` of the mount at this directory.
     pub fn device_at(&self, directory: &Path) -> Option<u32> {
-        let point = resolve_parent(directory);
-        self.0.iter().find(|it| it.point == point).map(Mount::device)
+        self.at(directory).map(Mount::device)
     }
 
     /// Returns true if `directory` is a bind of the same path in the file system that is now mounted at `mount`.
     pub fn is_bound(&self, directory: &Path, mount: &Path) -> bool {
-        let at = |path: &Path| {
-            let path = resolve_parent(path);
-            self.0.iter().find(move |it| it.point == path)
-        };
-        at(directory)
-            .zip(at(mount))
+        self.at(directory)
+            .zip(self.at(mount))
             .is_some_and(|(bind, whole)| bind.device() == whole.device() && bind.root == directory)
     }
 }

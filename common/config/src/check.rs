@@ -72,7 +72,7 @@ fn scrub(document: &Document, raw: &raw::Scrub) -> Scrub {
 fn version(document: &Document, version: Option<u64>) {
     let what = "version = 1, the only format that this release reads";
     if let Some(other) = document.present("version", version, what).filter(|found| *found != 1) {
-        document.report(document.expected("version", what, other));
+        document.reject("version", what, other);
     }
 }
 
@@ -82,22 +82,15 @@ fn tls(document: &Document, raw: Option<raw::Tls>) -> Tls {
         document.ignore("tls");
         raw::Tls::default()
     });
-    let file = |key: &str, value, what: &str| {
+    let file = |key: &str, value, content: &str, example: &str| {
+        let what = format!("the path of {content}, such as {example:?}");
         let resolve = |path: &str| (!path.is_empty()).then(|| document.directory().join(path));
-        document.required(key, value, what, resolve).unwrap_or_default()
+        document.required(key, value, &what, resolve).unwrap_or_default()
     };
     Tls {
-        ca: file("tls.ca", raw.ca, "the path of the CA certificate, such as \"ca.pem\""),
-        cert: file(
-            "tls.cert",
-            raw.cert,
-            "the path of this node's certificate, such as \"node.pem\"",
-        ),
-        key: file(
-            "tls.key",
-            raw.key,
-            "the path of this node's private key, such as \"node.key\"",
-        ),
+        ca: file("tls.ca", raw.ca, "the CA certificate", "ca.pem"),
+        cert: file("tls.cert", raw.cert, "this node's certificate", "node.pem"),
+        key: file("tls.key", raw.key, "this node's private key", "node.key"),
     }
 }
 

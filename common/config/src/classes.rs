@@ -12,7 +12,7 @@ pub(crate) fn check(document: &Document, raw: BTreeMap<String, String>) -> Vec<C
     for (text, class) in raw {
         let key = key::join("classes", &text);
         let path = Path::new(&text);
-        let report = |what: &str| document.report(document.expected(&key, what, format!("{:?}", shorten(&text))));
+        let report = |what: &str| document.reject(&key, what, format!("{:?}", shorten(&text)));
         if text.is_empty() || !path.components().all(|part| matches!(part, Component::Normal(_))) {
             report("a relative directory below the mount point without \"..\", such as \"pbx/recordings\"");
         }

@@ -26,7 +26,7 @@ pub(crate) fn check(document: &Document, raw: Option<raw::Cluster>) -> Cluster {
     });
     if raw.nodes.len() != 3 {
         let got = format!("{} nodes", raw.nodes.len());
-        document.report(document.expected("cluster.nodes", "exactly three nodes", got));
+        document.reject("cluster.nodes", "exactly three nodes", got);
     }
     let mut nodes: Vec<Node> = Vec::new();
     for (index, raw) in raw.nodes.into_iter().take(3).enumerate() {
@@ -38,7 +38,7 @@ pub(crate) fn check(document: &Document, raw: Option<raw::Cluster>) -> Cluster {
     let removed = nodes.iter().filter(|node| node.removed).count();
     if removed > 1 {
         let what = "at most one removed node, because a quorum needs two nodes";
-        document.report(document.expected("cluster.nodes", what, format!("{removed} removed nodes")));
+        document.reject("cluster.nodes", what, format!("{removed} removed nodes"));
     }
     Cluster {
         name: name.unwrap_or_default(),
@@ -67,7 +67,7 @@ fn node(document: &Document, index: usize, raw: raw::Node) -> Node {
     let control_port = port("control_port", raw.control_port, defaults::CONTROL_PORT);
     if replication_port == control_port {
         let got = format!("{control_port} for both replication and control");
-        document.report(document.expected(&key("control_port"), "two different ports", got));
+        document.reject(&key("control_port"), "two different ports", got);
     }
     Node {
         name: name.unwrap_or_default(),
@@ -80,7 +80,7 @@ fn node(document: &Document, index: usize, raw: raw::Node) -> Node {
 
 fn distinct(document: &Document, index: usize, node: &Node, earlier: &[Node]) {
     let report = |name: &str, what: &str, got: String| {
-        document.report(document.expected(&format!("cluster.nodes[{index}].{name}"), what, got));
+        document.reject(&format!("cluster.nodes[{index}].{name}"), what, got);
     };
     if !node.name.is_empty() && earlier.iter().any(|other| other.name == node.name) {
         report("name", "three different names", format!("{:?} twice", node.name));
@@ -127,7 +127,7 @@ pub(crate) fn priorities(document: &Document, raw: &raw::Cluster) -> Priorities 
         let priority = document.number(&key, node.priority, priority::DEFAULT, 0..=1000);
         if priority == 0 && of_nodes.contains(&0) {
             let what = "at most one node with priority 0, because a failover needs two that can serve";
-            document.report(document.expected(&key, what, "another one"));
+            document.reject(&key, what, "another one");
         }
         of_nodes[index] = priority;
     }

@@ -122,6 +122,11 @@ impl Document {
         self.wrong(key, format!("expected {what}"), format!("got {got}"))
     }
 
+    /// Records the error `expected WHAT; got GOT`.
+    pub(crate) fn reject(&self, key: &str, what: impl Display, got: impl Display) {
+        self.report(self.expected(key, what, got));
+    }
+
     /// Records an error, unless it follows from an earlier one.
     pub(crate) fn report(&self, error: ConfigError) {
         let key = error.key().unwrap_or_default();
@@ -181,7 +186,7 @@ impl Document {
         valid.unwrap_or_else(|| {
             let (unit, low, high) = (quantity.symbol(), range.start(), range.end());
             let what = format!("{low} to {high}{unit}, such as the default {default}");
-            self.report(self.expected(key, what, format!("{value}{unit}")));
+            self.reject(key, what, format!("{value}{unit}"));
             default
         })
     }

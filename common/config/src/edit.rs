@@ -11,8 +11,7 @@ use crate::document::Document;
 use crate::editable::{node_at, parse, set};
 use crate::error::ConfigError;
 pub use crate::merge::with_shared;
-pub use crate::privacy::safe_mode;
-pub use crate::replacement::Replacement;
+pub use crate::replacement::{Replacement, safe_mode};
 use crate::{Cluster, Config, atomic_file, check, defaults};
 
 /// Returns the text of `file` with the nodes' addresses, ports and `removed` flags and the revision taken from
@@ -25,18 +24,12 @@ pub fn with_places(file: &Path, cluster: &Cluster) -> Result<String, ConfigError
         let table = node_at(&mut text, index).ok_or_else(missing)?;
         set(table, "address", node.address.to_string().into(), None);
         let port = |port: u16| Value::from(i64::from(port));
-        set(
-            table,
-            "replication_port",
-            port(node.replication_port),
-            Some(port(defaults::REPLICATION_PORT)),
-        );
-        set(
-            table,
-            "control_port",
-            port(node.control_port),
-            Some(port(defaults::CONTROL_PORT)),
-        );
+        for (key, value, default) in [
+            ("replication_port", node.replication_port, defaults::REPLICATION_PORT),
+            ("control_port", node.control_port, defaults::CONTROL_PORT),
+        ] {
+            set(table, key, port(value), Some(port(default)));
+        }
         set(table, "removed", node.removed.into(), Some(false.into()));
     }
     let revision = Value::from(i64::try_from(cluster.revision).unwrap_or(i64::MAX));

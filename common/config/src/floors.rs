@@ -32,7 +32,7 @@ pub(crate) fn check(document: &Document, raw: &raw::Floors) -> Floors {
             let what = format!(
                 "at most {higher_mib} MiB ({higher_key}), because snapshots give way first, then logs, then recordings"
             );
-            document.report(document.expected(key, what, format!("{mib} MiB")));
+            document.reject(key, what, format!("{mib} MiB"));
         }
     }
     Floors {

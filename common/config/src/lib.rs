@@ -34,7 +34,6 @@ mod network;
 mod paths;
 pub mod preflight;
 mod priority;
-mod privacy;
 mod quantity;
 mod raw;
 pub mod recordings;

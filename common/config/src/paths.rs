@@ -27,7 +27,7 @@ pub(crate) fn mount(document: &Document, raw: raw::Mount, timers: &Timers) -> Mo
     if request_deadline <= timers.grace && document.is_valid(key) && document.is_valid("timers.grace_ms") {
         let grace_ms = timers.grace.as_millis();
         let what = format!("more than {grace_ms} ms (timers.grace_ms), so that requests outlast the grace period");
-        document.report(document.expected(key, what, format!("{} ms", request_deadline.as_millis())));
+        document.reject(key, what, format!("{} ms", request_deadline.as_millis()));
     }
     Mount { path, request_deadline }
 }
@@ -37,7 +37,7 @@ pub(crate) fn socket(document: &Document, raw: Option<String>) -> PathBuf {
     let length = path.as_os_str().len();
     if length > SOCKET_PATH_BYTES_MAX {
         let what = format!("a path of at most {SOCKET_PATH_BYTES_MAX} bytes, the kernel's limit for a socket");
-        document.report(document.expected("socket", what, format!("{length} bytes")));
+        document.reject("socket", what, format!("{length} bytes"));
     }
     path
 }
@@ -51,7 +51,7 @@ pub(crate) fn apart(document: &Document, config: &Config) {
     if (store.starts_with(mount) || mount.starts_with(store)) && document.is_valid("store.path") {
         let what = "two different directories for store.path and mount.path, neither inside the other";
         let got = format!("{} and {}", store.display(), mount.display());
-        document.report(document.expected("mount.path", what, got));
+        document.reject("mount.path", what, got);
     }
     let tls = &config.tls;
     for (key, path) in [
@@ -65,7 +65,7 @@ pub(crate) fn apart(document: &Document, config: &Config) {
                 "a path outside {} (mount.path), because the mount would hide it",
                 mount.display()
             );
-            document.report(document.expected(key, what, path.display()));
+            document.reject(key, what, path.display());
         }
     }
 }
@@ -92,7 +92,7 @@ pub(crate) fn binds_apart(document: &Document, config: &Config) {
         let is_outside = |path: &&PathBuf| !mounted.iter().any(|bind| path.starts_with(bind) && *path != bind);
         if let Some(path) = unit.keep_local.iter().find(is_outside) {
             let key = format!("unit[{index}].keep_local");
-            document.report(document.expected(&key, "a directory inside one of the `binds`", format!("{path:?}")));
+            document.reject(&key, "a directory inside one of the `binds`", format!("{path:?}"));
         }
         for path in &unit.binds {
             // Several units may name the same directory.
@@ -103,7 +103,7 @@ pub(crate) fn binds_apart(document: &Document, config: &Config) {
                 let key = format!("unit[{index}].{name}");
                 let what =
                     "a directory that overlaps neither another bind nor Holdfast's mount, store and configuration";
-                document.report(document.expected(&key, what, format!("{path:?} and {other:?}")));
+                document.reject(&key, what, format!("{path:?} and {other:?}"));
             }
         }
     }

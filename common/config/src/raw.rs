@@ -9,35 +9,25 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub(crate) struct Config {
     pub(crate) version: Option<u64>,
     pub(crate) node: Option<String>,
     pub(crate) socket: Option<String>,
     pub(crate) cluster: Option<Cluster>,
     pub(crate) tls: Option<Tls>,
-    #[serde(default)]
     pub(crate) store: Store,
-    #[serde(default)]
     pub(crate) floors: Floors,
-    #[serde(default)]
     pub(crate) mount: Mount,
-    #[serde(default)]
     pub(crate) scrub: Scrub,
-    #[serde(default)]
     pub(crate) classes: BTreeMap<String, String>,
-    #[serde(default)]
     pub(crate) timers: Timers,
     pub(crate) vip: Option<Vip>,
     pub(crate) watchdog: Option<Watchdog>,
-    #[serde(default)]
     pub(crate) unit: Vec<Unit>,
-    #[serde(default)]
     pub(crate) web: crate::monitoring::RawWeb,
-    #[serde(default)]
     pub(crate) alerts: crate::monitoring::RawAlerts,
-    #[serde(default)]
     pub(crate) recordings: crate::recordings::RawRecordings,
     pub(crate) archive: Option<crate::recordings::RawArchive>,
 }

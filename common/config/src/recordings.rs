@@ -307,7 +307,7 @@ fn check_archive(document: &Document, raw: RawArchive) -> Option<Archive> {
     let location = match document.present("archive.url", raw.url, what) {
         Some(url) if url.contains("://") && url.contains(['@', '?']) && Location::parse(&url).is_none() => {
             let got = "a URL with credentials or parameters (use `credentials_file` and `endpoint`)";
-            document.report(document.expected("archive.url", what, got));
+            document.reject("archive.url", what, got);
             None
         }
         url => document.optional("archive.url", url, what, Location::parse),

@@ -4,8 +4,13 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use crate::atomic_file::{sync_directory, with_suffix, write_like};
-use crate::privacy::safe_mode;
 use crate::text;
+
+/// Returns the mode for a file that can hold a password. One that every user can access is restricted to its owner.
+/// Access that the operator has given to a group alone is kept.
+pub fn safe_mode(mode: u32) -> u32 {
+    if mode & 0o007 == 0 { mode } else { mode & !0o077 }
+}
 
 /// New contents for a file, and a copy of its old contents, both already on disk. Every later step is one rename.
 ///
@@ -23,18 +28,12 @@ impl Replacement {
             file: fs::canonicalize(file)?,
             original,
         };
-        write_like(
-            &replacement.file,
-            &replacement.sibling(".bak.staged"),
-            &replacement.original,
-            safe_mode,
-        )?;
-        write_like(
-            &replacement.file,
-            &replacement.sibling(".staged"),
-            text.as_bytes(),
-            safe_mode,
-        )?;
+        for (suffix, bytes) in [
+            (".bak.staged", replacement.original.as_slice()),
+            (".staged", text.as_bytes()),
+        ] {
+            write_like(&replacement.file, &replacement.sibling(suffix), bytes, safe_mode)?;
+        }
         Ok(replacement)
     }
 

@@ -46,13 +46,10 @@ pub fn units_summary(units: &[Unit]) -> String {
 /// Describes the nodes' priorities and the failback.
 fn priorities(config: &Config) -> String {
     let nodes = config.cluster.nodes.iter().zip(config.priorities.of_nodes);
-    let nodes = Vec::from_iter(nodes.map(|(node, priority)| format!("{}={priority}", node.name))).join(" ");
-    let nodes = nodes
-        + &config
-            .priorities
-            .remote_mbit_s
-            .map(|it| format!(", {it} Mbit/s to priority 0"))
-            .unwrap_or_default();
+    let mut nodes = Vec::from_iter(nodes.map(|(node, priority)| format!("{}={priority}", node.name))).join(" ");
+    if let Some(rate) = config.priorities.remote_mbit_s {
+        nodes = format!("{nodes}, {rate} Mbit/s to priority 0");
+    }
     match config.priorities.failback_after {
         Some(after) => format!("priorities {nodes}, failback after {} s", after.as_secs()),
         None => format!("priorities {nodes}, no failback"),

@@ -31,7 +31,7 @@ pub(crate) fn check(document: &Document, raw: &raw::Timers) -> Timers {
             "at least {}, which is more than three times heartbeat_ticks ({heartbeat})",
             3 * heartbeat + 1
         );
-        document.report(document.expected(key, what, timers.election_ticks));
+        document.reject(key, what, timers.election_ticks);
     }
     timers
 }

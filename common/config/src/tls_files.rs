@@ -61,12 +61,11 @@ pub struct End {
 
 /// Returns the earliest expiry among the CA's and the node's certificates, or `None` if none can be read.
 pub fn first_end(tls: &Tls) -> Option<End> {
-    let files = [&tls.ca, &tls.cert].into_iter();
-    files.flat_map(|file| ends(file)).min_by_key(|end| end.unix_s)
-}
-
-fn ends(file: &Path) -> Vec<End> {
-    ends_of(file, text::read_pem(file).unwrap_or_default().as_bytes())
+    let ends = |file: &PathBuf| ends_of(file, text::read_pem(file).unwrap_or_default().as_bytes());
+    [&tls.ca, &tls.cert]
+        .into_iter()
+        .flat_map(ends)
+        .min_by_key(|end| end.unix_s)
 }
 
 pub(crate) fn ends_of(file: &Path, bytes: &[u8]) -> Vec<End> {
@@ -203,15 +202,10 @@ fn private_key(
 ) -> Result<(), ConfigError> {
     let path = file.path.display();
     let bytes = file.read()?;
-    let metadata = fs::metadata(file.path);
-    let mode = metadata
-        .map_err(|error| file.wrong(format!("{path} cannot be read: {error}"), RENEW))?
-        .permissions();
-    if mode.mode() & 0o077 != 0 {
-        let problem = format!(
-            "{path} is accessible to group or others (mode {:04o})",
-            mode.mode() & 0o7777
-        );
+    let unreadable = |error| file.wrong(format!("{path} cannot be read: {error}"), RENEW);
+    let mode = fs::metadata(file.path).map_err(unreadable)?.permissions().mode() & 0o7777;
+    if mode & 0o077 != 0 {
+        let problem = format!("{path} is accessible to group or others (mode {mode:04o})");
         file.document
             .report(file.wrong(problem, format!("run `chmod 600 {path}`")));
     }

@@ -104,7 +104,7 @@ pub(crate) fn check(
         .filter(|(_, priority)| needs_nodes_network && *priority > 0);
     let servers = Vec::from_iter(servers.map(|(node, _)| node));
     if let Some((what, got)) = address.and_then(|address| conflict(address, nodes, &servers)) {
-        document.report(document.expected("vip.address", what, got));
+        document.reject("vip.address", what, got);
     }
     let (address, prefix) = address.unwrap_or((Ipv4Addr::UNSPECIFIED.into(), 32));
     let default = Vip::new(address, prefix);
@@ -128,11 +128,11 @@ pub(crate) fn check(
         ),
     };
     if commands.acquire.is_empty() && !commands.check.is_empty() && document.is_valid("vip.acquire") {
-        document.report(document.expected(
+        document.reject(
             "vip.check",
             "this key only together with vip.acquire",
             "no such command",
-        ));
+        );
     }
     let ms = |name: &str, value, default, range| document.millis(&format!("vip.{name}"), value, default, range);
     let vip = Vip {
@@ -157,7 +157,7 @@ pub(crate) fn check(
     if inputs.iter().all(|key| document.is_valid(key))
         && let Err((key, what, got)) = arithmetic(&vip, timers)
     {
-        document.report(document.expected(key, what, got));
+        document.reject(key, what, got);
     }
     vip
 }
@@ -196,19 +196,19 @@ fn additional(document: &Document, texts: &[String], first: IpAddr, nodes: &[Nod
                         [\"fd00::130/64\", \"192.168.5.10/24 dev eth1\"]";
     document.describe(KEY, FORM);
     if texts.len() >= VIPS_MAX {
-        document.report(document.expected(KEY, format!("at most {} addresses", VIPS_MAX - 1), texts.len()));
+        document.reject(KEY, format!("at most {} addresses", VIPS_MAX - 1), texts.len());
         return Vec::new();
     }
     let mut accepted: Vec<VipAddress> = Vec::new();
     for text in texts {
         let Some(vip) = parse_additional(text) else {
-            document.report(document.expected(KEY, FORM, format!("{:?}", shorten(text))));
+            document.reject(KEY, FORM, format!("{:?}", shorten(text)));
             continue;
         };
         if vip.address == first || accepted.iter().any(|other| other.address == vip.address) {
-            document.report(document.expected(KEY, "each address once", format!("{} twice", vip.address)));
+            document.reject(KEY, "each address once", format!("{} twice", vip.address));
         } else if let Some((_, got)) = conflict((vip.address, vip.prefix), nodes, &[]) {
-            document.report(document.expected(KEY, "a free address", got));
+            document.reject(KEY, "a free address", got);
         } else {
             accepted.push(vip);
         }
@@ -271,11 +271,11 @@ fn reach(document: &Document, value: Option<Value>) -> Vec<ReachTarget> {
     const TARGETS_MAX: usize = 16;
     const FORM: &str = "a list of targets, such as [\"ping:10.0.5.1\", \"sip:udp:trunk.example.com:5060\", \
                         [\"/usr/local/bin/check\", \"argument\"]]";
-    let refuse = |value: &Value| document.report(document.expected("vip.reach", FORM, types::describe(value)));
+    let refuse = |value: &Value| document.reject("vip.reach", FORM, types::describe(value));
     let mut targets = Vec::new();
     match value {
         Some(Value::Array(list)) if list.len() > TARGETS_MAX => {
-            document.report(document.expected("vip.reach", format!("at most {TARGETS_MAX} targets"), list.len()));
+            document.reject("vip.reach", format!("at most {TARGETS_MAX} targets"), list.len());
         }
         Some(Value::Array(list)) => {
             for value in &list {
@@ -308,7 +308,7 @@ fn command(document: &Document, key: &str, words: Option<Vec<String>>) -> Vec<St
     if is_command(&words) {
         return words;
     }
-    document.report(document.expected(key, FORM, shorten(&format!("{words:?}"))));
+    document.reject(key, FORM, shorten(&format!("{words:?}")));
     Vec::new()
 }
 

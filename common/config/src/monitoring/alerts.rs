@@ -103,7 +103,7 @@ pub(super) fn check(document: &Document, raw: RawAlerts) -> Alerts {
     if let Some(command) = &raw.command {
         let program = command.first().map_or("", String::as_str);
         if !program.starts_with('/') || command.iter().any(|word| word.contains('\0')) {
-            document.report(document.expected("alerts.command", what, format!("the program {program:?}")));
+            document.reject("alerts.command", what, format!("the program {program:?}"));
         }
     }
     let token_file = file(document, "alerts.webhook_token_file", raw.webhook_token_file);
@@ -111,7 +111,7 @@ pub(super) fn check(document: &Document, raw: RawAlerts) -> Alerts {
     let what = "a URL such as \"https://alerts.example.com/holdfast\"";
     document.describe("alerts.webhook", what);
     if let Some(Err(got)) = raw.webhook.as_deref().map(check_url) {
-        document.report(document.expected("alerts.webhook", what, got));
+        document.reject("alerts.webhook", what, got);
     }
     let key = "alerts.more_webhooks";
     let more = raw.more_webhooks.unwrap_or_default();
@@ -119,14 +119,14 @@ pub(super) fn check(document: &Document, raw: RawAlerts) -> Alerts {
     document.describe(key, what);
     let too_many = (more.len() > Alerts::MORE_WEBHOOKS_MAX).then_some("more");
     if let Some(got) = too_many.or(more.iter().find_map(|url| check_url(url).err())) {
-        document.report(document.expected(key, what, got));
+        document.reject(key, what, got);
     }
     if raw.proxy.as_deref().is_some_and(|url| check_url(url).is_err()) {
-        document.report(document.expected(
+        document.reject(
             "alerts.proxy",
             "a URL without a user name, such as \"http://proxy:3128\"",
             "another value",
-        ));
+        );
     }
     Alerts {
         more_webhooks: Vec::from_iter(more.into_iter().map(|url| Webhook {

@@ -89,17 +89,13 @@ pub fn is_linked(link: &Path, mount: &Path) -> bool {
 /// Checks that the path is a directory or can be created as one. A link into the mount is accepted too.
 pub fn can_be_bound(directory: &Path, mount: &Path) -> Result<(), String> {
     // The mount table is checked first, because an access to an existing bind would block while the node is suspended.
-    if Mounts::read().is_ok_and(|mounts| mounts.has_one_at(directory)) || is_linked(directory, mount) {
+    if Mounts::read().is_ok_and(|mounts| mounts.device_at(directory).is_some()) || is_linked(directory, mount) {
         return Ok(());
     }
     match directory.symlink_metadata() {
         Ok(found) if !found.is_dir() => Err(format!(
             "expected a directory at {directory:?}; got {}. Rename it, and Holdfast creates the directory",
-            if found.is_symlink() {
-                "a symbolic link"
-            } else {
-                kind(&found)
-            }
+            kind(&found)
         )),
         _ => can_be_directory(directory),
     }

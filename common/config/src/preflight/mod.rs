@@ -110,14 +110,8 @@ pub fn unit(unit: &Unit, all: &[Unit], mount: &Path) -> Checked {
                 checked.note("compose", compose.check_aliases());
             }
             checked.note("compose", compose_program());
-            checked.note(
-                if compose.docker_socket.is_some() {
-                    "docker_socket"
-                } else {
-                    "compose"
-                },
-                engine(compose),
-            );
+            let key = compose.docker_socket.as_ref().map_or("compose", |_| "docker_socket");
+            checked.note(key, engine(compose));
             checked.programs.push(compose.file.clone());
         }
         UnitControl::Ocf(ocf) => {

@@ -32,12 +32,8 @@ pub(super) fn check(name: &str, mount: &Path, checked: &mut Checked) {
             return check_settings(files, mount, checked);
         }
     };
-    checked.note(
-        KEY,
-        Err(format!(
-            "expected an installed systemd service; got {name:?}, which {fault}"
-        )),
-    );
+    let message = format!("expected an installed systemd service; got {name:?}, which {fault}");
+    checked.note(KEY, Err(message));
 }
 
 /// Returns the service's file and its drop-ins, in the order in which they apply.
@@ -76,16 +72,9 @@ fn check_postgresql(name: &str, mount: &Path, checked: &mut Checked) {
     let Some((version, cluster)) = instance.and_then(|it| it.split_once('-')) else {
         return;
     };
-    for (what, file) in [
-        (
-            "the PostgreSQL server",
-            format!("/usr/lib/postgresql/{version}/bin/postgres"),
-        ),
-        (
-            "PostgreSQL's settings",
-            format!("/etc/postgresql/{version}/{cluster}/postgresql.conf"),
-        ),
-    ] {
+    let server = format!("/usr/lib/postgresql/{version}/bin/postgres");
+    let settings = format!("/etc/postgresql/{version}/{cluster}/postgresql.conf");
+    for (what, file) in [("the PostgreSQL server", server), ("PostgreSQL's settings", settings)] {
         checked.note(KEY, regular_file(what, Path::new(&file), &checked.replicated(mount)));
     }
 }
@@ -118,56 +107,25 @@ fn check_settings(files: Vec<PathBuf>, mount: &Path, checked: &mut Checked) {
     let is_fixed_path = |word: &&str| is_plain(word) && word.starts_with('/') && !word.starts_with("/run/");
     let earlier = checked.programs.len();
     for line in [values("ExecStartPre"), values("ExecStart")].concat() {
-        checked.command(
-            KEY,
-            &Vec::from_iter(
-                line.split_whitespace()
-                    .take(2)
-                    .take_while(is_fixed_path)
-                    .map(str::to_owned),
-            ),
-            mount,
-        );
+        let words = line.split_whitespace().take(2).take_while(is_fixed_path);
+        checked.command(KEY, &Vec::from_iter(words.map(str::to_owned)), mount);
     }
     for file in values("EnvironmentFile").into_iter().filter(is_fixed_path) {
         checked.environment_files.push(file.into());
-        checked.note(
-            KEY,
-            regular_file(
-                "the service's environment file",
-                Path::new(file),
-                &checked.replicated(mount),
-            ),
-        );
+        let what = "the service's environment file";
+        checked.note(KEY, regular_file(what, Path::new(file), &checked.replicated(mount)));
     }
     if values("User").first().is_some_and(|user| !["root", "0"].contains(user)) {
         checked.unprivileged = [&checked.programs[earlier..], &checked.environment_files].concat();
     }
-    let name = |key| {
-        values(key)
-            .first()
-            .copied()
-            .filter(|name| is_plain(name) && name.parse::<u32>().is_err())
-    };
-    let missing = [
-        (
-            "user",
-            name("User").filter(|name| matches!(Account::User.id(name), Ok(None))),
-        ),
-        (
-            "group",
-            name("Group").filter(|name| matches!(Account::Group.id(name), Ok(None))),
-        ),
-    ];
-    for (kind, name) in missing {
-        checked.note(
-            KEY,
-            name.map_or(Ok(()), |name| {
-                Err(format!(
-                    "expected the service's {kind}; got {name:?}, which does not exist on this machine"
-                ))
-            }),
-        );
+    for (key, kind, account) in [("User", "user", Account::User), ("Group", "group", Account::Group)] {
+        if let Some(name) = values(key).first().copied().filter(is_plain)
+            && name.parse::<u32>().is_err()
+            && matches!(account.id(name), Ok(None))
+        {
+            let message = format!("expected the service's {kind}; got {name:?}, which does not exist on this machine");
+            checked.note(KEY, Err(message));
+        }
     }
 }
 

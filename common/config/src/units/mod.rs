@@ -25,7 +25,7 @@ const COMMAND: &str =
 pub(crate) fn check(document: &Document, raw: Vec<raw::Unit>) -> Vec<Unit> {
     if raw.len() > UNITS_MAX {
         let what = format!("at most {UNITS_MAX} units, which is the limit");
-        document.report(document.expected(&format!("unit[{UNITS_MAX}]"), what, raw.len()));
+        document.reject(&format!("unit[{UNITS_MAX}]"), what, raw.len());
         return Vec::new();
     }
     let mut directories = 0;
@@ -40,7 +40,7 @@ pub(crate) fn check(document: &Document, raw: Vec<raw::Unit>) -> Vec<Unit> {
                 let what = format!(
                     "at most {DIRECTORIES_MAX} directories in the binds and keep_local of all units, which is the limit"
                 );
-                document.report(document.expected(&format!("unit[{index}].{key}"), what, directories));
+                document.reject(&format!("unit[{index}].{key}"), what, directories);
                 return Vec::new();
             }
         }
@@ -82,7 +82,7 @@ impl Entry<'_> {
 
     /// Reports `expected WHAT; got GOT` for one of this unit's keys.
     fn reject(&self, name: &str, what: &str, got: impl std::fmt::Display) {
-        self.document.report(self.document.expected(&self.key(name), what, got));
+        self.document.reject(&self.key(name), what, got);
     }
 
     /// Checks a string. `parse` returns `None` if it is not `what`.
