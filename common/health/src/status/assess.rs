@@ -16,7 +16,7 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
     // Collect the problems of the whole cluster, of the network, of each node, and the states that an operator has set.
     let mut problems = quorum::problems(&cluster, &links);
     problems.extend(links.problems());
-    for node in cluster.nodes.iter().filter(|node| node.reachable) {
+    for node in cluster.answering() {
         let mut own = node::problems(&cluster, &links, node);
         service::review(&cluster, node, &mut own);
         problems.extend(own);
@@ -84,7 +84,7 @@ fn add_unready_standbys(cluster: &Cluster<'_>, links: &network::Links<'_>, probl
     if cluster.active().is_none() {
         return;
     }
-    for node in cluster.nodes.iter().filter(|node| node.reachable) {
+    for node in cluster.answering() {
         let is_about_node = |problem: &Problem| problem.is_on(node.name) && problem.severity > Severity::Info;
         let is_explained = problems.iter().any(is_about_node)
             || links.is_cut_from_leader(node.name)

@@ -28,10 +28,7 @@ pub trait State: Default + Serialize + DeserializeOwned {
 
     /// Reads the record from the register. Returns the default if it is missing or cannot be parsed.
     fn of(given: &Orders) -> Self {
-        let order = Key::BackupState(Self::NAME).in_force(given);
-        order
-            .and_then(|order| serde_json::from_str(&order.value).ok())
-            .unwrap_or_default()
+        Key::BackupState(Self::NAME).parsed(given).unwrap_or_default()
     }
 }
 

@@ -23,11 +23,10 @@ impl<'a> Cluster<'a> {
             Some(leader) => Some((facts(leader)?, leader)),
             None => {
                 let suspended = self.nodes.iter().filter(|node| node.role == Role::Suspended);
-                let answering = self.nodes.iter().filter(|node| node.reachable);
                 let follows_active = |node: &&Node<'a>| facts(node).is_some_and(|known| known.holder().is_some());
-                let followers = answering.clone().filter(follows_active);
+                let followers = self.answering().filter(follows_active);
                 // The node that was asked has no facts during its resync, so the other nodes follow it.
-                let mut sources = suspended.chain(followers).chain(self.asked()).chain(answering);
+                let mut sources = suspended.chain(followers).chain(self.asked()).chain(self.answering());
                 sources.find_map(|node| Some((facts(node)?, node)))
             }
         }

@@ -114,7 +114,7 @@ fn node(cluster: &Cluster<'_>, node: &Node<'_>) -> Value {
     });
     let rest = json!({
         "vip": node.holds_vip(),
-        "vips_held": node.agent().filter(|_| node.reachable).map_or(&[][..], |agent| &agent.vips_held),
+        "vips_held": agent.map_or(&[][..], |agent| &agent.vips_held),
         "vip_gated": node.has_vip_gate(),
         "mounted": node.reachable && status.mounted,
         "writable": node.reachable && status.writable,

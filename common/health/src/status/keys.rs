@@ -7,6 +7,7 @@
 use std::fmt;
 
 use holdfast_proto::control::{Order, Orders};
+use serde::de::DeserializeOwned;
 
 /// Declares an enum of keys, with `parse` and `Display`. The variants above `---` stand for a whole key. Each variant
 /// below it stands for a prefix, and its field is the rest of the key.
@@ -187,6 +188,11 @@ impl<'a> Key<'a> {
     /// Returns the key's entry if it is switched on.
     pub fn in_force(self, orders: &Orders) -> Option<&Order> {
         self.get(orders).filter(|order| order.on)
+    }
+
+    /// Parses the key's value as JSON. Returns `None` if the key is not in force, or if its value is not understood.
+    pub(crate) fn parsed<T: DeserializeOwned>(self, orders: &Orders) -> Option<T> {
+        serde_json::from_str(&self.in_force(orders)?.value).ok()
     }
 
     /// Returns the revision of the key's entry, or 0 if the key was never written.

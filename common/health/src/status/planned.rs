@@ -52,7 +52,7 @@ pub(crate) fn review(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
             command: progress.command,
         });
     }
-    for node in cluster.nodes.iter().filter(|node| node.reachable) {
+    for node in cluster.answering() {
         if cluster.in_force(Key::Drilled(node.name)).is_some() {
             running.push(PlannedWork {
                 command: "drill".to_owned(),

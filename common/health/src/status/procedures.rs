@@ -84,8 +84,7 @@ pub fn procedure_in(user_agent: &str) -> Option<&str> {
 
 /// Returns the procedures that this node has published.
 pub fn of_node(given: &Orders, node: &str) -> Vec<Progress> {
-    let published = Key::Procedures(node).in_force(given);
-    published.map_or_else(Vec::new, |order| serde_json::from_str(&order.value).unwrap_or_default())
+    Key::Procedures(node).parsed(given).unwrap_or_default()
 }
 
 impl<'a> Cluster<'a> {

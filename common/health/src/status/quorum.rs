@@ -136,13 +136,8 @@ fn conflicting_claims(cluster: &Cluster<'_>) -> Vec<Problem> {
     const ASK_AGAIN: &str = "One answer may be older than the other, so run `holdfast status` again. If it persists,";
     let mut problems = Vec::new();
     // A node that has handed over and then fallen silent still counts as reachable for a while, with its old answer.
-    let newest = cluster
-        .nodes
-        .iter()
-        .filter(|node| node.reachable)
-        .map(|node| node.last_heard_unix_ms)
-        .max()
-        .unwrap_or(0);
+    let heard = cluster.answering().map(|node| node.last_heard_unix_ms);
+    let newest = heard.max().unwrap_or(0);
     let current = cluster
         .nodes
         .iter()

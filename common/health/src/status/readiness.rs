@@ -16,8 +16,7 @@ const FAR_BEHIND_MS: u64 = 5_000;
 /// Corrects the lag, the role and the readiness of each standby in `status`. Corrections only make a node look worse.
 pub fn correct_readiness(status: &mut ClusterStatus) {
     let cluster = Cluster::of(status);
-    let answering = || cluster.nodes.iter().filter(|node| node.reachable);
-    let committed = answering().map(|node| node.status.committed).max().unwrap_or(0);
+    let committed = cluster.answering().map(|node| node.status.committed).max().unwrap_or(0);
     let leader = cluster.leader();
     let leader_links = leader
         .filter(|node| node.reachable)

@@ -47,12 +47,8 @@ impl<'a> Cluster<'a> {
         };
         // The orders of a node with another file system do not apply to this cluster.
         let mut orders = Orders::default();
-        for theirs in cluster
-            .nodes
-            .iter()
-            .filter(|node| !cluster.has_other_data(node))
-            .flat_map(|node| &node.status.orders)
-        {
+        let alike = cluster.nodes.iter().filter(|node| !cluster.has_other_data(node));
+        for theirs in alike.flat_map(|node| &node.status.orders) {
             orders::merge(&mut orders, theirs);
         }
         // A stop that has reached no quorum binds only the node on which it was given. Show it as a stop of the whole
@@ -78,6 +74,11 @@ impl<'a> Cluster<'a> {
         (named.reachable && matches!(named.role, Role::Active | Role::Handover)).then_some(named)
     }
 
+    /// Returns the reachable nodes, whose status is current.
+    pub(crate) fn answering(&self) -> impl Iterator<Item = &Node<'a>> {
+        self.nodes.iter().filter(|node| node.reachable)
+    }
+
     /// Returns the node whose daemon has answered the status request.
     pub fn asked(&self) -> Option<&Node<'a>> {
         self.nodes.iter().find(|node| node.name == self.status.asked)
@@ -90,10 +91,7 @@ impl<'a> Cluster<'a> {
 
     /// Returns the leader of the highest term that an answering node knows. It may be unreachable itself.
     pub fn leader(&self) -> Option<&Node<'a>> {
-        let followers = self
-            .nodes
-            .iter()
-            .filter(|node| node.reachable && !node.status.leader.is_empty());
+        let followers = self.answering().filter(|node| !node.status.leader.is_empty());
         let newest = followers.max_by_key(|node| node.status.term)?;
         self.nodes.iter().find(|node| node.name == newest.status.leader)
     }
@@ -151,14 +149,16 @@ impl<'a> Cluster<'a> {
     /// Detects that no node is active, only one reachable node has the data, and another is being resynced from it.
     /// Returns the names of the source and the target of that resync.
     pub fn being_copied(&self) -> Option<(&str, &str)> {
-        let reachable_nodes = || self.nodes.iter().filter(|node| node.reachable);
-        let mut with_data = reachable_nodes().filter(|node| node.status.applied > 0 && node.status.copy.is_none());
+        let mut with_data = self
+            .answering()
+            .filter(|node| node.status.applied > 0 && node.status.copy.is_none());
         let (last, None) = (with_data.next()?, with_data.next()) else {
             return None;
         };
         let is_resync_target =
             |node: &&Node<'a>| node.status.copy.as_ref().is_some_and(|copy| copy.source == last.name);
-        let copied = reachable_nodes()
+        let copied = self
+            .answering()
             .find(is_resync_target)
             .filter(|_| self.active().is_none())?;
         Some((last.name, copied.name))

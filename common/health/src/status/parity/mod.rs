@@ -10,17 +10,11 @@ mod settings;
 
 use holdfast_proto::control::Orders;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 pub use self::ports::{PortWatch, awaits_ports, missing_ports};
 pub use self::server::ServerWatch;
 pub use self::settings::{ComparedPath, JobPart, OpenFiles, Settings, Zone};
 use crate::status::keys::Key;
-
-/// Parses the JSON value of a key. Returns `None` if the key is not set, or if its value is not understood.
-fn read<T: DeserializeOwned>(orders: &Orders, key: Key<'_>) -> Option<T> {
-    serde_json::from_str(&key.in_force(orders)?.value).ok()
-}
 
 fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("the records have only strings as the keys of their maps")

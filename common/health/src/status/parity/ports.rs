@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_proto::control::Orders;
 use serde::{Deserialize, Serialize};
 
-use super::{Clears, read, to_json};
+use super::{Clears, to_json};
 use crate::catalog::{Kind, Problem};
 use crate::status::keys::Key;
 use crate::status::words;
@@ -61,7 +61,7 @@ impl PortWatch {
         if !is_active {
             return None;
         }
-        let mut record: Record = read(orders, Key::Ports).unwrap_or_default();
+        let mut record: Record = Key::Ports.parsed(orders).unwrap_or_default();
         // The operator can accept only what status has shown, and it shows the missing ports only if the record is this
         // node's.
         if is_cleared && record.node == node {
@@ -101,12 +101,13 @@ impl PortWatch {
 
 /// Returns true if this active node has yet to compare its PBX's ports with those of the previous one.
 pub fn awaits_ports(orders: &Orders, node: &str) -> bool {
-    read::<Record>(orders, Key::Ports).is_none_or(|record| record.node != node)
+    let record: Option<Record> = Key::Ports.parsed(orders);
+    record.is_none_or(|record| record.node != node)
 }
 
 /// Returns the alarm of this active node about its missing ports.
 pub fn missing_ports(orders: &Orders, node: &str) -> Option<Problem> {
-    let record = read::<Record>(orders, Key::Ports).filter(|record| record.node == node)?;
+    let record = Key::Ports.parsed(orders).filter(|it: &Record| it.node == node)?;
     let ports: Vec<String> = record.missing.iter().map(u32::to_string).collect();
     let noun = match ports.len() {
         0 => return None,

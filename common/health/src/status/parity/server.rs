@@ -14,7 +14,7 @@ use holdfast_proto::control::Orders;
 use serde::{Deserialize, Serialize};
 
 use super::settings::{Difference, Server, Settings};
-use super::{Clears, read, to_json};
+use super::{Clears, to_json};
 use crate::catalog::{Kind, Problem};
 use crate::status::keys::Key;
 
@@ -56,12 +56,12 @@ impl ServerWatch {
     ) -> String {
         let mut own = Published {
             settings,
-            ..read(orders, Key::Server(node)).unwrap_or_default()
+            ..Key::Server(node).parsed(orders).unwrap_or_default()
         };
         let peers: BTreeMap<&str, Published> = servers
             .iter()
             .filter(|name| *name != node)
-            .filter_map(|name| Some((name.as_str(), read(orders, Key::Server(name))?)))
+            .filter_map(|name| Some((name.as_str(), Key::Server(name).parsed(orders)?)))
             .collect();
         let differences_from = |name: &str| {
             let this = Server {

@@ -148,21 +148,15 @@ impl Server<'_> {
         if own.is_same(theirs) {
             return None;
         }
-        // The key is the same in both directions, so that an accepted difference stays accepted after a move.
-        let mut pair = [own.name(), theirs.name()];
-        pair.sort_unstable();
         let advice = match theirs.names.first() {
             Some(name) => format!("Run `timedatectl set-timezone {name}` on {}.", self.name),
             None => "Give both servers the same zone with `timedatectl set-timezone`.".to_owned(),
         };
+        let (own, theirs) = (own.name(), theirs.name());
         Some(Difference {
-            key: format!("zone {}", pair.join(" ")),
-            what: format!(
-                "its time zone is {}, but that of {} is {}",
-                own.name(),
-                reference.name,
-                theirs.name()
-            ),
+            // The key is the same in both directions, so that an accepted difference stays accepted after a move.
+            key: format!("zone {} {}", own.min(theirs), own.max(theirs)),
+            what: format!("its time zone is {own}, but that of {} is {theirs}", reference.name),
             advice,
         })
     }
@@ -285,16 +279,11 @@ impl Server<'_> {
     }
 
     fn missing_certbot(self, reference: Server<'_>) -> Option<Difference> {
+        let (here, there) = (self.name, reference.name);
         (reference.settings.runs_certbot && !self.settings.runs_certbot).then(|| Difference {
-            key: format!("certbot {}", self.name),
-            what: format!(
-                "it has no timer that renews certbot's certificates, as {} has",
-                reference.name
-            ),
-            advice: format!(
-                "Install certbot with the same plugins on {}, and enable its timer.",
-                self.name
-            ),
+            key: format!("certbot {here}"),
+            what: format!("it has no timer that renews certbot's certificates, as {there} has"),
+            advice: format!("Install certbot with the same plugins on {here}, and enable its timer."),
         })
     }
 
