@@ -3,7 +3,7 @@
 //! Call [`escape`] exactly once, where the bytes become a `String`. The notation is that of `printf '%b'` and of Bash's
 //! `$'…'`: `\\`, `\n`, `\r`, `\t`, and `\xNN` for each other byte that is escaped. All other UTF-8 text stays as it is.
 
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
@@ -61,19 +61,12 @@ pub fn unescape(text: &str) -> Result<Vec<u8>, InvalidEscape> {
 }
 
 /// A backslash that starts no escape sequence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected \\\\, \\n, \\r, \\t or \\xNN at byte {offset}")]
 pub struct InvalidEscape {
     /// The position of the backslash, in bytes.
     pub offset: usize,
 }
-
-impl fmt::Display for InvalidEscape {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, r"expected \\, \n, \r, \t or \xNN at byte {}", self.offset)
-    }
-}
-
-impl std::error::Error for InvalidEscape {}
 
 /// True for C0, DEL and C1, for the line and paragraph separators, and for the characters that reorder text.
 fn is_control(c: char) -> bool {

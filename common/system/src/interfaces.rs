@@ -112,10 +112,8 @@ pub async fn default_route(handle: &rtnetlink::Handle, is_ipv6: bool) -> Result<
         false => (AddressFamily::Inet, 32, Ipv4Addr::new(193, 0, 14, 129).into()),
     };
     let mut question = RouteMessage::default();
-    (
-        question.header.address_family,
-        question.header.destination_prefix_length,
-    ) = (family, prefix);
+    question.header.address_family = family;
+    question.header.destination_prefix_length = prefix;
     question.attributes.push(RouteAttribute::Destination(host.into()));
     let routes: Vec<_> = match handle.route().get(question).execute().try_collect().await {
         Err(rtnetlink::Error::NetlinkError(_)) => return Ok(None),

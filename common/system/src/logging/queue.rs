@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 
 pub(crate) struct Queue {
     capacity_bytes: usize,
@@ -44,16 +44,16 @@ impl Queue {
 
     pub(crate) fn flush_within(&self, limit: Duration) {
         let is_busy = |state: &mut State| state.is_writing || !state.is_empty();
-        self.changed.wait_while_for(&mut self.lock(), is_busy, limit);
+        self.changed.wait_while_for(&mut self.state.lock(), is_busy, limit);
     }
 
     pub(crate) fn dropped_total(&self) -> u64 {
-        self.lock().dropped_total
+        self.state.lock().dropped_total
     }
 
     fn drain(&self, mut output: impl Write) {
         loop {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             self.changed.wait_while(&mut state, |state| state.is_empty());
             let (mut lines, dropped) = (std::mem::take(&mut state.lines), std::mem::take(&mut state.dropped));
             state.is_writing = true;
@@ -65,20 +65,16 @@ impl Queue {
             }
             // If the output is closed or full, there is nowhere to report that.
             let _ = output.write_all(&lines);
-            self.lock().is_writing = false;
+            self.state.lock().is_writing = false;
             self.changed.notify_all();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 
 /// `tracing` writes each line with one call.
 impl Write for &Queue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.dropped == 0 && state.lines.len() + line.len() <= self.capacity_bytes {
             state.lines.extend_from_slice(line);
         } else {
