@@ -3,13 +3,13 @@
 
 use crate::model::fs::Model;
 use crate::model::replica::{Replica, Shy};
-use crate::model::{at, ops};
+use crate::model::{at, build, ops};
 use crate::node::Node;
 use bytes::Bytes;
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::meta::key;
 use holdfast_storage::meta::sim::SimMeta;
-use holdfast_storage::plan::op::{Caller, Op, Refusal, Rename};
+use holdfast_storage::plan::op::{Op, Refusal, Rename};
 use holdfast_storage::plan::{Planned, plan};
 use holdfast_storage::types::Ino;
 use proptest::prelude::*;
@@ -56,23 +56,8 @@ proptest! {
     }
 }
 
-const ROOT: Caller = Caller {
-    uid: 0,
-    gid: 0,
-    umask: 0,
-};
-
 fn create(parent: Ino, name: &'static str, kind: u32) -> Op {
-    let (name, target) = (Bytes::from(name), Bytes::new());
-    Op::Create {
-        parent,
-        name,
-        mode: kind | 0o755,
-        rdev: 0,
-        target,
-        class: None,
-        caller: ROOT,
-    }
+    build::create(parent, name, kind | 0o755, build::SUPERUSER)
 }
 
 #[test]
@@ -118,7 +103,7 @@ fn a_rename_of_a_file_asks_twice_however_deep_it_lies() {
         to: Ino::ROOT,
         to_name: name,
         how,
-        caller: ROOT,
+        caller: build::SUPERUSER,
     };
     let (planned, rounds) = ask(&replica, 2, &op);
     assert!(matches!(planned, Planned::Do { .. }));
@@ -136,7 +121,7 @@ fn a_rename_into_a_deep_directory_doesnt_go_to_the_disk_for_each_above_it() {
     }
     node.propose(at(1), &create(Ino::ROOT, "moved", libc::S_IFDIR))
         .expect("creates");
-    node.append().and_then(|()| node.apply(usize::MAX)).expect("applies");
+    node.apply_all();
     node.checkpoint().expect("is written");
     let node: Node<SimDisk> = Node::open(node.disk, SimMeta::clone(&node.meta)).expect("opens");
     let into = |from_name: &'static str| Op::Rename {
@@ -145,7 +130,7 @@ fn a_rename_into_a_deep_directory_doesnt_go_to_the_disk_for_each_above_it() {
         to: Ino(DEPTH),
         to_name: Bytes::from("here"),
         how: Rename::Replace,
-        caller: ROOT,
+        caller: build::SUPERUSER,
     };
     let planned = |op: Op| {
         for looks in 0.. {

@@ -1,7 +1,7 @@
 //! Tests individual rules of the planner that are clearer as examples than as random operations.
 
-use crate::model::at;
 use crate::model::replica::Replica;
+use crate::model::{at, build};
 use bytes::Bytes;
 use holdfast_storage::log::effects::Effect;
 use holdfast_storage::meta::key;
@@ -48,15 +48,7 @@ impl Fs {
     }
 
     fn create(&mut self, parent: Ino, name: &'static str, mode: u32) -> Ino {
-        let op = Op::Create {
-            parent,
-            name: name.into(),
-            mode,
-            rdev: 0,
-            target: Bytes::new(),
-            class: None,
-            caller: USER,
-        };
+        let op = build::create(parent, name, mode, USER);
         match self.run(&op).0 {
             Reply::Inode(ino, _) => ino,
             other => panic!("create answers {other:?}"),
@@ -261,12 +253,7 @@ fn sizes_end_at_the_largest_file() {
     assert_eq!(fs.try_run(&write(ino, MAX_FILE, b"x", false)), Err(Refusal::TooLarge));
     assert_eq!(fs.try_run(&write(ino, u64::MAX, b"x", false)), Err(Refusal::TooLarge));
     assert_eq!(fs.try_run(&set_size(ino, MAX_FILE + 1, false)), Err(Refusal::TooLarge));
-    let huge = Op::Write {
-        ino,
-        offset: 0,
-        data: vec![0; MAX_WRITE + 1].into(),
-        clear_setid: false,
-    };
+    let huge = build::write(ino, 0, vec![0; MAX_WRITE + 1]);
     assert_eq!(fs.try_run(&huge), Err(Refusal::Invalid));
 }
 
@@ -359,15 +346,7 @@ fn a_replaced_directory_is_orphaned_and_its_parent_loses_a_link() {
         (fs.inode(Ino::ROOT).nlink, fs.inode(b).nlink, fs.inode(a).nlink),
         (3, 0, 2)
     );
-    let into = Op::Create {
-        parent: b,
-        name: "x".into(),
-        mode: libc::S_IFREG,
-        rdev: 0,
-        target: Bytes::new(),
-        class: None,
-        caller: USER,
-    };
+    let into = build::create(b, "x", libc::S_IFREG, USER);
     assert_eq!(
         fs.try_run(&into),
         Err(Refusal::NotFound),
@@ -440,15 +419,7 @@ fn damaged_records_are_refused_and_change_nothing() {
         name: "f".into(),
         caller: USER,
     };
-    let create = Op::Create {
-        parent: a,
-        name: "x".into(),
-        mode: libc::S_IFREG,
-        rdev: 0,
-        target: Bytes::new(),
-        class: None,
-        caller: USER,
-    };
+    let create = build::create(a, "x", libc::S_IFREG, USER);
     let sound = fs.replica.clone();
     let victims = [
         (key::inode(Ino::ROOT), &unlink),

@@ -282,8 +282,7 @@ fn a_store_of_the_format_before_becomes_one_of_this() {
     node.apply(usize::MAX).expect("its entries are readable");
     let done = node.propose(now(20), &create(DIRECTORY, "two.wav", libc::S_IFREG | 0o600, "", None));
     assert!(matches!(done, Ok(Reply::Inode(Ino(5), _))));
-    node.append().expect("the disk takes it");
-    node.apply(usize::MAX).expect("applies");
+    node.apply_all();
     assert_eq!(digest::verify(&node.meta).expect("readable"), None);
     assert!(text_of(&disk).starts_with("holdfast store, format 2\n"));
     assert_eq!(Identity::read(&disk).expect("readable"), Some(identity));

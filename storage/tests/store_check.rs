@@ -1,6 +1,6 @@
 //! Tests a replica's answers to checks.
 
-use crate::model::at;
+use crate::model::{at, build};
 use crate::node::Node;
 use bytes::Bytes;
 use holdfast_storage::data::sums::DAMAGED;
@@ -10,7 +10,6 @@ use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::integrity::check::{Found, Part};
 use holdfast_storage::log::effects::{CheckPart, Effect};
 use holdfast_storage::meta::key;
-use holdfast_storage::plan::op::Op;
 use holdfast_storage::types::{BLOCK, Ino};
 use std::os::unix::fs::FileExt as _;
 
@@ -45,12 +44,7 @@ fn answers<D: Disk>(mut node: Node<D>) -> Vec<Found> {
     check(&mut node, FILE, 0);
     check(&mut node, FILE, 0);
     check(&mut node, FILE, BLOCK);
-    let write = Op::Write {
-        ino: FILE,
-        offset: 5,
-        data: vec![8; 9].into(),
-        clear_setid: false,
-    };
+    let write = build::write(FILE, 5, vec![8; 9]);
     node.propose(at(2), &write).expect("writes");
     check(&mut node, FILE, 0);
     check(&mut node, Ino(99), 0);
@@ -73,16 +67,10 @@ fn damage_shows_in_its_own_part_and_block() {
     node.make_file(at(1), BLOCK);
     let written = (0..40).filter(|mib| !(8..14).contains(mib));
     for offset in written.map(|mib| (mib << 20) + BLOCK) {
-        let write = Op::Write {
-            ino: FILE,
-            offset,
-            data: vec![8; 20 * BLOCK as usize].into(),
-            clear_setid: false,
-        };
+        let write = build::write(FILE, offset, vec![8; 20 * BLOCK as usize]);
         node.propose(at(2), &write).expect("writes");
     }
-    node.append().expect("appends");
-    node.apply(usize::MAX).expect("applies");
+    node.apply_all();
     let corrupt = [1, 7 * 256 + 20, 14 * 256 + 16, 14 * 256 + 17, 39 * 256 + 5];
     let path = directory.path().join(holdfast_storage::data::path(FILE));
     let file = std::fs::File::options().write(true).open(path).expect("opens");

@@ -1,7 +1,7 @@
 //! A replica that is resynced from a running source equals that source once it has caught up with the log. This holds
 //! whatever the target held before, and wherever the resync was interrupted or the target crashed.
 
-use crate::model::ops;
+use crate::model::{build, ops};
 use crate::node::script::{Life, Step, borders, steps};
 use crate::node::{Node, identity, look};
 use holdfast_storage::data::sums::DAMAGED;
@@ -12,7 +12,6 @@ use holdfast_storage::integrity::repair::Since;
 use holdfast_storage::log::HardState;
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open;
-use holdfast_storage::plan::op::Op;
 use holdfast_storage::resync::{self, Joint, Source, Target};
 use holdfast_storage::store::checkpoint;
 use holdfast_storage::store::identity::Identity;
@@ -309,8 +308,7 @@ fn a_copy_whose_sync_failed_copies_again_what_never_got_to_the_disk() {
     for syncs in 0..100 {
         let mut source = Life::begin(SimDisk::new());
         source.node.make_file(crate::model::at(1), LEN);
-        source.node.append().expect("appends");
-        source.node.apply(usize::MAX).expect("applies");
+        source.node.apply_all();
         source.node.checkpoint().expect("nothing fails here");
         let mut alive = Alive {
             life: &mut source,
@@ -368,7 +366,7 @@ fn a_block_that_the_disk_cant_give_back_holds_up_no_other() {
     for blocks in [10, 40] {
         let mut node = Life::begin(SimDisk::new()).node;
         node.make_file(crate::model::at(1), blocks * 4096);
-        node.append().and_then(|()| node.apply(usize::MAX)).expect("applies");
+        node.apply_all();
         let file = holdfast_storage::types::Ino(2);
         let path = holdfast_storage::data::path(file);
         node.disk.spoil(&path, SPOILED).expect("is there");
@@ -385,14 +383,9 @@ fn a_block_that_the_disk_cant_give_back_holds_up_no_other() {
         assert_eq!(damaged(&source), [SPOILED as usize]);
         assert_eq!(node.store.take_corrupt(), [(file, SPOILED)]);
         // After the block is rewritten, the source reads it again within a limited number of requests.
-        let whole = Op::Write {
-            ino: file,
-            offset: SPOILED * 4096,
-            data: vec![7; 4096].into(),
-            clear_setid: false,
-        };
+        let whole = build::write(file, SPOILED * 4096, vec![7; 4096]);
         node.propose(crate::model::at(2), &whole).expect("writes");
-        node.append().and_then(|()| node.apply(usize::MAX)).expect("applies");
+        node.apply_all();
         assert!((0..=100).any(|_| damaged(&source).is_empty()));
     }
 }
@@ -405,15 +398,9 @@ fn a_source_excuses_only_the_readable_blocks_that_redo_rewrites() {
     node.append().unwrap();
     let before = node.logged();
     let file = holdfast_storage::types::Ino(2);
-    let write = Op::Write {
-        ino: file,
-        offset: 4096,
-        data: vec![8; 2 * 4096].into(),
-        clear_setid: false,
-    };
+    let write = build::write(file, 4096, vec![8; 2 * 4096]);
     node.propose(crate::model::at(2), &write).unwrap();
-    node.append().unwrap();
-    node.apply(usize::MAX).unwrap();
+    node.apply_all();
     let torn = Since::read(&node.log.reader(), before, node.logged()).unwrap().unwrap();
 
     // Redo rewrites blocks 1 and 2, but not block 3.
@@ -459,8 +446,7 @@ fn a_resynced_store_knows_the_entries_that_it_has_yet_to_apply() {
     let mut source = Life::begin(SimDisk::new());
     source.node.checkpoint().unwrap();
     source.node.make_file(crate::model::at(1), 10);
-    source.node.append().unwrap();
-    source.node.apply(usize::MAX).unwrap();
+    source.node.apply_all();
     let tip = source.node.store.ancestry_tip().unwrap();
     let fate = Fate {
         piece_keys: 10,

@@ -99,8 +99,7 @@ proptest! {
 fn the_committed_entries_are_known_after_the_ancestry_is_lost() {
     let mut node = life(&[]).node;
     node.make_file(crate::model::at(1), 64 * 4096);
-    node.append().unwrap();
-    node.apply(usize::MAX).unwrap();
+    node.apply_all();
     node.checkpoint().unwrap();
     let (committed, Node { disk, meta, .. }) = (node.logged(), node);
     meta.corrupt(Bytes::from_static(b"z")..Bytes::from_static(b"zz"));

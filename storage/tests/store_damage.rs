@@ -1,7 +1,7 @@
 //! Corruption, full disks and stores of other nodes are detected and reported. Bad data is never served, spread or made
 //! worse.
 
-use crate::model::{at, ops};
+use crate::model::{at, build, ops};
 use crate::node::script::{Life, Step, borders, steps};
 use crate::node::{Node, SMALL, identity};
 use holdfast_storage::data::{self, sums};
@@ -12,7 +12,7 @@ use holdfast_storage::integrity::check::{self as checks, Found, Part};
 use holdfast_storage::log::effects::{CheckPart, Effect};
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open;
-use holdfast_storage::plan::op::{Caller, Op, SetAttr};
+use holdfast_storage::plan::op::Op;
 use holdfast_storage::store::ReadError;
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{BLOCK, Ino};
@@ -21,30 +21,12 @@ use proptest::prelude::*;
 const FILE: Ino = Ino(2);
 
 fn create(name: &'static str) -> Step {
-    let caller = Caller {
-        uid: 0,
-        gid: 0,
-        umask: 0,
-    };
-    let op = Op::Create {
-        parent: Ino::ROOT,
-        name: name.into(),
-        mode: libc::S_IFREG | 0o644,
-        rdev: 0,
-        target: "".into(),
-        class: None,
-        caller,
-    };
+    let op = build::create(Ino::ROOT, name, libc::S_IFREG | 0o644, build::SUPERUSER);
     Step::Op(op)
 }
 
 fn write(offset: u64, len: usize) -> Op {
-    Op::Write {
-        ino: FILE,
-        offset,
-        data: vec![b'w'; len].into(),
-        clear_setid: false,
-    }
+    build::write(FILE, offset, vec![b'w'; len])
 }
 
 /// Returns a store with one file of four blocks, applied and checkpointed.
@@ -52,14 +34,9 @@ fn four_blocks(disk: &SimDisk) -> Node<SimDisk> {
     let mut life = Life::begin(disk.clone());
     life.step(&create("a")).expect("creates");
     life.node.propose(at(1), &write(0, 4 * BLOCK as usize)).expect("writes");
-    settle(&mut life.node);
+    life.node.apply_all();
     life.node.checkpoint().expect("checkpoints");
     life.node
-}
-
-fn settle(node: &mut Node<SimDisk>) {
-    node.append().expect("appends");
-    node.apply(usize::MAX).expect("applies");
 }
 
 /// The page cache keeps showing a checkpoint that never reached the disk. The log must not overwrite the entries that
@@ -106,18 +83,14 @@ fn a_checkpoint_whose_sync_failed_does_not_count_after_a_restart() {
 fn a_cut_whose_sync_failed_is_done_again() {
     let disk = SimDisk::new();
     let mut node = four_blocks(&disk);
-    let set = SetAttr {
-        size: Some(100),
-        ..SetAttr::default()
-    };
-    node.propose(at(2), &Op::SetAttr { ino: FILE, set }).expect("cuts");
-    settle(&mut node);
+    node.propose(at(2), &build::truncate(FILE, 100)).expect("cuts");
+    node.apply_all();
     disk.fail_sync_after(0);
     assert!(node.checkpoint().is_err());
     let meta = node.meta.clone();
     drop(node);
     let mut node = Node::open(disk.clone(), meta.clone()).expect("opens");
-    settle(&mut node);
+    node.apply_all();
     node.checkpoint().expect("checkpoints");
     drop(node);
     disk.crash(1);
@@ -179,7 +152,7 @@ fn rot_is_found_at_its_place_in_every_piece_of_a_long_part() {
         node.propose(at(2), &write(block * BLOCK, BLOCK as usize))
             .expect("writes");
     }
-    settle(&mut node);
+    node.apply_all();
     node.checkpoint().expect("checkpoints");
     for block in corrupt {
         disk.rot(&data::path(FILE), block * BLOCK).expect("the file is there");
@@ -208,7 +181,7 @@ fn rot_is_not_served_beside_what_is_pending_over_it() {
         node.store.read(FILE, BLOCK + 1000, 100).is_ok(),
         "what is pending alone is in memory"
     );
-    settle(&mut node);
+    node.apply_all();
     assert!(is_corrupt(&node.store.read(FILE, BLOCK, BLOCK as usize), 1));
 }
 
@@ -216,13 +189,7 @@ fn rot_is_not_served_beside_what_is_pending_over_it() {
 fn rot_is_not_laundered_by_changes_to_a_part_of_the_block() {
     let part: [Op; 3] = [
         write(BLOCK + 1000, 100),
-        Op::SetAttr {
-            ino: FILE,
-            set: SetAttr {
-                size: Some(BLOCK + 2000),
-                ..SetAttr::default()
-            },
-        },
+        build::truncate(FILE, BLOCK + 2000),
         Op::Fallocate {
             ino: FILE,
             offset: BLOCK + 10,
@@ -236,7 +203,7 @@ fn rot_is_not_laundered_by_changes_to_a_part_of_the_block() {
         let mut node = four_blocks(&disk);
         disk.rot(&data::path(FILE), BLOCK + 77).expect("the file is there");
         node.propose(at(2), &op).expect("is done");
-        settle(&mut node);
+        node.apply_all();
         assert!(is_corrupt(&node.store.read(FILE, BLOCK, 1), 1), "after {op:?}");
         let found = check(&mut node, data_part(FILE)).found.expect("answers");
         assert_eq!(damaged(&found), [1], "after {op:?}");
@@ -245,12 +212,12 @@ fn rot_is_not_laundered_by_changes_to_a_part_of_the_block() {
         node.meta.clone().crash(u64::MAX);
         let mut node = Node::open(disk.clone(), node.meta.clone()).expect("opens");
         node.propose(at(3), &write(BLOCK + 300, 100)).expect("writes");
-        settle(&mut node);
+        node.apply_all();
         assert!(node.store.read(FILE, BLOCK, 1).is_err(), "after {op:?} and a start");
 
         // Only overwriting the whole block makes it intact again.
         node.propose(at(4), &write(BLOCK, BLOCK as usize)).expect("writes");
-        settle(&mut node);
+        node.apply_all();
         assert!(
             node.store.read(FILE, BLOCK, 1).is_ok(),
             "after {op:?}, written as a whole"
@@ -362,7 +329,7 @@ fn one_checkpoint_file_that_can_not_be_read_is_in_nobodys_way() {
         let mut node = Node::open(disk.clone(), meta.clone()).expect("the other one counts");
         node.apply(usize::MAX).expect("redo");
         node.propose(at(2), &write(0, 10)).expect("writes");
-        settle(&mut node);
+        node.apply_all();
         node.checkpoint().expect("it is written over");
         drop(node);
         disk.spoil(other, 0).expect("is there");
@@ -404,13 +371,8 @@ fn a_full_disk_is_an_error_and_nothing_diverges() {
     life.step(&create("a")).expect("creates");
     for number in 0..20 {
         // `ops::aim` maps the number 1 to the second existing inode, which is the file.
-        life.step(&Step::Op(Op::Write {
-            ino: Ino(1),
-            offset: number * 5000,
-            data: vec![7; 6000].into(),
-            clear_setid: false,
-        }))
-        .expect("plans");
+        life.step(&Step::Op(build::write(Ino(1), number * 5000, vec![7; 6000])))
+            .expect("plans");
     }
     life.node.append().expect("the log has its room already");
     let before = life.node.store.applied();
@@ -441,7 +403,7 @@ fn a_full_log_says_so_and_goes_on_after_a_checkpoint() {
     };
     assert!(matches!(full, LogError::Full), "{full}");
     node.append().expect("checkpoints, and goes on");
-    settle(&mut node);
+    node.apply_all();
     assert!(node.store.read(FILE, 0, 100_000).is_ok());
 }
 
@@ -509,7 +471,7 @@ fn follower(life: &mut Life<SimDisk>, seed: u64) -> Node<SimDisk> {
             node.checkpoint().expect("checkpoints");
         }
     }
-    settle(&mut node);
+    node.apply_all();
     node
 }
 
@@ -523,7 +485,7 @@ proptest! {
         let calm = all.into_iter().filter(|step| !matches!(step, Step::Checkpoint)).collect::<Vec<_>>();
         life.run(&calm).expect("nothing fails here");
         let mut other = follower(&mut life, seed);
-        settle(&mut life.node);
+        life.node.apply_all();
         prop_assert_eq!(parts(&mut life.node), parts(&mut other));
         prop_assert_eq!(digest(&mut life.node), digest(&mut other));
         prop_assert_eq!(holdfast_storage::meta::digest::verify(&other.meta).expect("reads"), None);

@@ -2,7 +2,7 @@
 //! the redo after it or the recovery itself is interrupted.
 
 use crate::model::fs::Model;
-use crate::model::{at, ops};
+use crate::model::{at, build, ops};
 use crate::node::script::{Life, Step, borders, steps};
 use crate::node::{Node, identity, look};
 use crate::store_copy::{Alive, life, pass};
@@ -135,19 +135,13 @@ impl Stopped {
                 node.propose(at(1 << 20), &write).unwrap();
             }
         }
-        node.append().unwrap();
-        node.apply(usize::MAX).unwrap();
+        node.apply_all();
         assert_eq!(look::tree(&node.store, &model.orphans()).unwrap(), model.tree());
     }
 }
 
 fn write(ino: u64, offset: u64, len: usize) -> Op {
-    Op::Write {
-        ino: Ino(ino),
-        offset,
-        data: vec![0xee; len].into(),
-        clear_setid: false,
-    }
+    build::write(Ino(ino), offset, vec![0xee; len])
 }
 
 fn lose_the_site(before: &[Step], missed: &[Step], during: &[Step], crashes: &[u64], seed: u64) {
@@ -213,13 +207,11 @@ fn store_and_source(changed: usize) -> (Stopped, Life<SimDisk>) {
     let [store, mut source] = [(); 2].map(|()| {
         let mut life = Life::begin(SimDisk::new());
         life.node.make_file(at(1), 64 * 4096);
-        life.node.append().unwrap();
-        life.node.apply(usize::MAX).unwrap();
+        life.node.apply_all();
         life
     });
     source.node.propose(at(2), &write(2, 0, changed * 4096)).unwrap();
-    source.node.append().unwrap();
-    source.node.apply(usize::MAX).unwrap();
+    source.node.apply_all();
     source.node.checkpoint().unwrap();
     let Node { disk, meta, .. } = store.node;
     let model = store.models[0].clone();
@@ -262,8 +254,7 @@ fn only_changed_blocks_are_set_aside_and_only_until_the_new_state_is_complete() 
     node.checkpoint().unwrap();
     assert!(store.kept().unwrap().is_some());
     node.propose(at(3), &write(2, 0, 1)).unwrap();
-    node.append().unwrap();
-    node.apply(usize::MAX).unwrap();
+    node.apply_all();
     node.checkpoint().unwrap();
     assert!(store.kept().unwrap().is_none());
     assert!(store.disk.list("kept").unwrap().is_empty());
@@ -353,8 +344,7 @@ fn a_recovery_needs_little_space_for_a_large_file_and_never_fills_the_disk() {
     own.node.make_file(at(1), 1);
     for piece in 0..PIECES {
         own.node.propose(at(2), &write(2, piece * PIECE as u64, PIECE)).unwrap();
-        own.node.append().unwrap();
-        own.node.apply(usize::MAX).unwrap();
+        own.node.apply_all();
         own.node.checkpoint().unwrap();
     }
     let (model, Node { disk, meta, .. }) = (own.models[0].clone(), own.node);

@@ -1,7 +1,7 @@
 //! Every kind of damage is repaired with the data of intact replicas and never with anything else, even during
 //! concurrent changes and across crashes.
 
-use crate::model::{at, ops};
+use crate::model::{at, build, ops};
 use crate::node::Node;
 use crate::node::script::{Life, Step, steps};
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use holdfast_storage::integrity::repair::{self, Block, Key, RepairOutcome, Since
 use holdfast_storage::integrity::scrub;
 use holdfast_storage::log::effects::{CheckPart, Effect};
 use holdfast_storage::meta::{Change, Meta, digest, key};
-use holdfast_storage::plan::op::{Caller, Fallocate, Op, SetAttr};
+use holdfast_storage::plan::op::{Fallocate, Op};
 use holdfast_storage::store::checkpoint;
 use holdfast_storage::types::{BLOCK, Ino, LogIndex};
 use proptest::prelude::*;
@@ -23,25 +23,15 @@ const BLOCKS: u64 = 6;
 
 type Replica = Node<SimDisk>;
 
-fn settle(node: &mut Replica) {
-    node.append().expect("appends");
-    node.apply(usize::MAX).expect("applies");
-}
-
 fn write(offset: u64, len: usize, byte: u8) -> Op {
-    Op::Write {
-        ino: FILE,
-        offset,
-        data: vec![byte; len].into(),
-        clear_setid: false,
-    }
+    build::write(FILE, offset, vec![byte; len])
 }
 
 /// Returns a replica with one file whose last block is partial.
 fn with_file() -> Replica {
     let mut node = Node::format(SimDisk::new(), at(0));
     node.make_file(at(1), BLOCKS * BLOCK - 1000);
-    settle(&mut node);
+    node.apply_all();
     node.checkpoint().expect("checkpoints");
     node
 }
@@ -245,13 +235,7 @@ fn bytes_that_were_asked_for_before_a_change_are_too_late() {
         len: BLOCK,
         clear_setid: false,
     };
-    let size = |size| Op::SetAttr {
-        ino: FILE,
-        set: SetAttr {
-            size: Some(size),
-            ..SetAttr::default()
-        },
-    };
+    let size = |size| build::truncate(FILE, size);
     for changes in [
         vec![whole],
         vec![part],
@@ -299,17 +283,11 @@ fn bytes_that_were_asked_for_before_a_change_are_too_late() {
 #[test]
 fn a_file_whose_size_is_mended_ends_there() {
     let (mut sound, mut other) = twice();
-    let size = |size| Op::SetAttr {
-        ino: FILE,
-        set: SetAttr {
-            size: Some(size),
-            ..SetAttr::default()
-        },
-    };
+    let size = |size| build::truncate(FILE, size);
     sound.propose(at(2), &size(2 * BLOCK + 5)).expect("is done");
-    settle(&mut sound);
+    sound.apply_all();
     other.sequence(Vec::new());
-    settle(&mut other);
+    other.apply_all();
     let key = key::inode(FILE);
     let value = sound.store.meta.get(&key).expect("reads");
     let mended = other.applier.repair_keys(&[Key { key, value }], &Since::default());
@@ -334,13 +312,7 @@ fn what_is_gone_since_stays_gone() {
     let blocks: Vec<Block> = (0..BLOCKS)
         .map(|number| block(&sound, number, is.sums[number as usize]))
         .collect();
-    let cut = Op::SetAttr {
-        ino: FILE,
-        set: SetAttr {
-            size: Some(BLOCK),
-            ..SetAttr::default()
-        },
-    };
+    let cut = build::truncate(FILE, BLOCK);
     on_both(&mut sound, &mut other, &[cut]);
     let mended = mend(&mut other, as_of, &blocks);
     assert_eq!(mended[0], RepairOutcome::Done);
@@ -355,22 +327,17 @@ fn what_is_gone_since_stays_gone() {
         .meta
         .write(vec![Change::Delete(key.clone())])
         .expect("writes");
-    let caller = Caller {
-        uid: 0,
-        gid: 0,
-        umask: 0,
-    };
     let unlink = Op::Unlink {
         parent: Ino::ROOT,
         name: "a".into(),
-        caller,
+        caller: build::SUPERUSER,
     };
     sound.propose(at(3), &unlink).expect("unlinks");
     let effects =
         holdfast_storage::log::effects::Entry::decode(LogIndex::ZERO, &sound.waiting[0].data).expect("decodes");
     other.sequence(effects.effects);
-    settle(&mut sound);
-    settle(&mut other);
+    sound.apply_all();
+    other.apply_all();
     let since = Since::read(&other.log.reader(), as_of, other.store.applied()).expect("reads");
     let stale = Key { key, value };
     let mended = other
@@ -506,13 +473,7 @@ fn event() -> impl Strategy<Value = Event> {
             how: Fallocate::Punch,
             clear_setid: false,
         }),
-        (0..2 * len).prop_map(|size| Op::SetAttr {
-            ino: FILE,
-            set: SetAttr {
-                size: Some(size),
-                ..SetAttr::default()
-            },
-        }),
+        (0..2 * len).prop_map(|size| build::truncate(FILE, size)),
     ];
     prop_oneof![
         4 => op.prop_map(Event::Op),

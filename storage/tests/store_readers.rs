@@ -1,7 +1,7 @@
 //! Tests reads on the active node while another thread applies entries. Each read sees all changes that were sequenced
 //! before it, and none mistakes a block that is being applied for a corrupt one.
 
-use crate::model::at;
+use crate::model::{at, build};
 use crate::node::Node;
 use holdfast_storage::apply::Committed;
 use holdfast_storage::disk::sim::SimDisk;
@@ -9,7 +9,6 @@ use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::meta::key;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::sim::SimMeta;
-use holdfast_storage::plan::op::{Caller, Op};
 use holdfast_storage::store::Store;
 use holdfast_storage::types::{BLOCK, Ino, LogIndex, Term};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -42,22 +41,9 @@ struct Beside {
 impl Beside {
     fn begin() -> Self {
         let mut node = Node::format(SimDisk::new(), at(0));
-        let caller = Caller {
-            uid: 0,
-            gid: 0,
-            umask: 0,
-        };
-        let create = Op::Create {
-            parent: Ino::ROOT,
-            name: "a".into(),
-            mode: libc::S_IFREG,
-            rdev: 0,
-            target: "".into(),
-            class: None,
-            caller,
-        };
+        let create = build::create(Ino::ROOT, "a", libc::S_IFREG, build::SUPERUSER);
         node.propose(at(0), &create).expect("creates");
-        node.append().and_then(|()| node.apply(usize::MAX)).expect("applies");
+        node.apply_all();
         let inode = node.store.inode(FILE).expect("is there");
         let next = LogIndex(node.logged().0 + 1);
         let Node { store, mut applier, .. } = node;

@@ -1,6 +1,6 @@
 //! Compares snapshots with the model: each shows the state at its log index, whatever is applied afterwards.
 
-use crate::model::at;
+use crate::model::{at, build};
 use crate::node::Node;
 use crate::node::script::{Life, borders, steps};
 use holdfast_storage::data;
@@ -11,7 +11,7 @@ use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::meta::{Change, Meta};
-use holdfast_storage::plan::op::{Op, SetAttr};
+use holdfast_storage::plan::op::Op;
 use holdfast_storage::snapshot::{End, Snapshot};
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{BLOCK, Ino};
@@ -28,31 +28,14 @@ fn take<D: Disk>(node: &mut Node<D>, directory: &str) -> Arc<Snapshot<D, SimMeta
 
 fn apply<D: Disk>(node: &mut Node<D>, op: &Op) {
     node.propose(at(1), op).unwrap();
-    node.append().and_then(|()| node.apply(usize::MAX)).unwrap();
-}
-
-fn write(offset: u64, data: Vec<u8>) -> Op {
-    Op::Write {
-        ino: FILE,
-        offset,
-        data: data.into(),
-        clear_setid: false,
-    }
-}
-
-fn truncate(size: u64) -> Op {
-    let set = SetAttr {
-        size: Some(size),
-        ..SetAttr::default()
-    };
-    Op::SetAttr { ino: FILE, set }
+    node.apply_all();
 }
 
 /// Returns a node with one file of `blocks` blocks, filled with the byte 7.
 fn with_file<D: Disk>(disk: D, blocks: u64) -> Node<D> {
     let mut node = Node::format(disk, at(0));
     node.make_file(at(0), blocks * BLOCK);
-    node.append().and_then(|()| node.apply(usize::MAX)).unwrap();
+    node.apply_all();
     node
 }
 
@@ -117,9 +100,9 @@ fn a_reader_gets_the_old_content_while_the_file_is_overwritten() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for block in 0..48 {
-                apply(&mut node, &write(block * BLOCK + 100, vec![9; 5000]));
+                apply(&mut node, &build::write(FILE, block * BLOCK + 100, vec![9; 5000]));
             }
-            apply(&mut node, &truncate(0));
+            apply(&mut node, &build::truncate(FILE, 0));
             is_done.store(true, Ordering::Release);
         });
         let mut is_last = false;
@@ -134,10 +117,10 @@ fn a_reader_gets_the_old_content_while_the_file_is_overwritten() {
 fn only_the_first_change_of_an_old_block_takes_space() {
     let mut node = with_file(SimDisk::new(), 10);
     let snapshot = take(&mut node, "kept");
-    apply(&mut node, &write(10 * BLOCK, vec![1; 50_000]));
+    apply(&mut node, &build::write(FILE, 10 * BLOCK, vec![1; 50_000]));
     assert_eq!(snapshot.held_bytes(), 0, "an append destroys nothing");
     for byte in 1..4 {
-        apply(&mut node, &write(3 * BLOCK - 1, vec![byte; 2]));
+        apply(&mut node, &build::write(FILE, 3 * BLOCK - 1, vec![byte; 2]));
     }
     assert_eq!(snapshot.held_bytes(), 2 * BLOCK);
 }
@@ -146,7 +129,7 @@ fn only_the_first_change_of_an_old_block_takes_space() {
 fn a_failure_to_preserve_ends_the_snapshot_and_not_the_apply() {
     let mut node = with_file(SimDisk::new(), 2);
     let snapshot = node.applier.snapshot("missing".into()).unwrap();
-    apply(&mut node, &write(0, vec![1; 10]));
+    apply(&mut node, &build::write(FILE, 0, vec![1; 10]));
     assert!(
         matches!(snapshot.ended(), Some(End::Failed(_))),
         "{:?}",

@@ -1,6 +1,6 @@
 //! Blocks that redo could not verify stay listed across crashes, and one corrupt block costs few reads.
 
-use crate::model::at;
+use crate::model::{at, build};
 use crate::node::Node;
 use holdfast_storage::data;
 use holdfast_storage::disk::sim::SimDisk;
@@ -15,8 +15,7 @@ const BLOCKS: u64 = 32;
 fn with_corrupt_block(number: u64) -> Node<SimDisk> {
     let mut node = Node::format(SimDisk::new(), at(0));
     node.make_file(at(1), BLOCKS * BLOCK);
-    node.append().unwrap();
-    node.apply(usize::MAX).unwrap();
+    node.apply_all();
     node.checkpoint().unwrap();
     node.disk.rot(&data::path(FILE), number * BLOCK + 5).unwrap();
     node
@@ -39,12 +38,7 @@ fn before_redo() -> Node<SimDisk> {
 }
 
 fn partial_write() -> Op {
-    Op::Write {
-        ino: FILE,
-        offset: 3 * BLOCK + 100,
-        data: "new".into(),
-        clear_setid: false,
-    }
+    build::write(FILE, 3 * BLOCK + 100, b"new".to_vec())
 }
 
 #[test]

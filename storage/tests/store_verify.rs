@@ -35,8 +35,7 @@ fn look(meta: &impl Meta) -> Found {
 fn lived(steps: &[Step]) -> Life<SimDisk> {
     let mut life = Life::begin(SimDisk::new());
     life.run(steps).expect("nothing fails here");
-    life.node.append().expect("appends");
-    life.node.apply(usize::MAX).expect("applies");
+    life.node.apply_all();
     life
 }
 

@@ -533,6 +533,11 @@ mod tests {
         }
     }
 
+    fn log_ending_at(last: u64) -> MemoryLog<Nothing> {
+        let voters = vec![1, 2, 3];
+        MemoryLog::new(Nothing, HardState::default(), LogIndex(last), voters, KEPT_MIN_BYTES)
+    }
+
     fn entry(index: u64, len: usize) -> Entry {
         let mut entry = Entry::default();
         entry.index = index;
@@ -543,13 +548,7 @@ mod tests {
     /// The log on disk has been overwritten beyond the first entry in memory.
     #[test]
     fn the_term_before_the_first_entry_is_known() {
-        let mut log = MemoryLog::new(
-            Nothing,
-            HardState::default(),
-            LogIndex(0),
-            vec![1, 2, 3],
-            KEPT_MIN_BYTES,
-        );
+        let mut log = log_ending_at(0);
         for index in 1..=20 {
             log.append(&[entry(index, 100_000)]);
         }
@@ -562,13 +561,7 @@ mod tests {
     /// A single read may be larger than the room in a follower's log.
     #[test]
     fn fetched_entries_are_split_into_messages_of_the_requested_size() {
-        let mut log = MemoryLog::new(
-            Nothing,
-            HardState::default(),
-            LogIndex(100),
-            vec![1, 2, 3],
-            KEPT_MIN_BYTES,
-        );
+        let mut log = log_ending_at(100);
         let read: Vec<Entry> = (11..=60)
             .map(|index| entry(index, if index == 30 { 5000 } else { 936 }))
             .collect();
@@ -585,13 +578,7 @@ mod tests {
     /// Otherwise, writes of zeros would fill the disk unnoticed.
     #[test]
     fn zeros_count_with_their_applied_size() {
-        let mut log = MemoryLog::new(
-            Nothing,
-            HardState::default(),
-            LogIndex(0),
-            vec![1, 2, 3],
-            KEPT_MIN_BYTES,
-        );
+        let mut log = log_ending_at(0);
         let zeros = |index| {
             let write = effects::Effect::Write {
                 ino: holdfast_storage::types::Ino(2),
@@ -617,13 +604,7 @@ mod tests {
 
     #[test]
     fn the_lag_of_a_peer_is_known_after_entries_leave_memory() {
-        let mut log = MemoryLog::new(
-            Nothing,
-            HardState::default(),
-            LogIndex(0),
-            vec![1, 2, 3],
-            KEPT_MIN_BYTES,
-        );
+        let mut log = log_ending_at(0);
         for index in 1..=1000 {
             log.append(&[entry(index, 100_000)]);
         }

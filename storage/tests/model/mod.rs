@@ -5,6 +5,7 @@
 // Each test uses only a part of this module.
 #![allow(dead_code, unreachable_pub)]
 
+pub mod build;
 pub mod fs;
 pub mod ops;
 pub mod replica;

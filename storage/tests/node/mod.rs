@@ -7,6 +7,7 @@
 pub mod look;
 pub mod script;
 
+use crate::model::build;
 use holdfast_storage::apply::{Applier, Committed};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::{LogError, StoreError};
@@ -16,7 +17,7 @@ use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::log::{Geometry, HardState, Log, LogEntry};
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open::{self, Opened};
-use holdfast_storage::plan::op::{Caller, Op, Refusal, Reply};
+use holdfast_storage::plan::op::{Op, Refusal, Reply};
 use holdfast_storage::plan::{self, Planned};
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::store::{Store, checkpoint};
@@ -64,26 +65,8 @@ impl<D: Disk> Node<D> {
 
     /// Creates the store's first file, named `a`, with `len` bytes. The changes are only sequenced.
     pub fn make_file(&mut self, now: Time, len: u64) {
-        let caller = Caller {
-            uid: 0,
-            gid: 0,
-            umask: 0,
-        };
-        let create = Op::Create {
-            parent: Ino::ROOT,
-            name: "a".into(),
-            mode: libc::S_IFREG | 0o644,
-            rdev: 0,
-            target: "".into(),
-            class: None,
-            caller,
-        };
-        let write = Op::Write {
-            ino: Ino(2),
-            offset: 0,
-            data: vec![7; len as usize].into(),
-            clear_setid: false,
-        };
+        let create = build::create(Ino::ROOT, "a", libc::S_IFREG | 0o644, build::SUPERUSER);
+        let write = build::write(Ino(2), 0, vec![7; len as usize]);
         for op in [create, write] {
             self.propose(now, &op).expect("nothing refuses it");
         }
@@ -194,6 +177,12 @@ impl<D: Disk> Node<D> {
         };
         let entries: Vec<Committed> = entries.into_iter().map(committed).collect();
         self.applier.apply(&entries)
+    }
+
+    /// Appends the waiting entries and applies the whole log. Neither may fail.
+    pub fn apply_all(&mut self) {
+        self.append().expect("appends");
+        self.apply(usize::MAX).expect("applies");
     }
 
     pub fn checkpoint(&mut self) -> Result<(), StoreError> {

@@ -2,11 +2,11 @@
 
 use super::{Node, look};
 use crate::model::fs::Model;
-use crate::model::{at, ops};
+use crate::model::{at, build, ops};
 use bytes::Bytes;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::plan::op::{Caller, Fallocate, Op, SetAttr};
+use holdfast_storage::plan::op::{Fallocate, Op, SetAttr};
 use holdfast_storage::types::{BLOCK, Ino};
 use proptest::prelude::*;
 use std::fmt;
@@ -81,11 +81,7 @@ pub fn borders() -> impl Strategy<Value = Op> {
         Fallocate::Zero { keep_size: false },
         Fallocate::Zero { keep_size: true },
     ]);
-    let caller = Caller {
-        uid: 0,
-        gid: 0,
-        umask: 0,
-    };
+    let caller = build::SUPERUSER;
     prop_oneof![
         3 => name().prop_map(move |name| {
             Op::Create { parent: Ino::ROOT, name, mode: libc::S_IFREG | 0o644, rdev: 0, target: Bytes::new(), class: None, caller }
