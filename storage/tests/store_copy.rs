@@ -23,6 +23,19 @@ use std::time::Duration;
 const TERM: Term = Term(3);
 const LEADER: u64 = 1;
 
+/// Returns the end of a resync whose source reports no ancestry.
+pub(crate) fn joint_at(checkpoint: LogIndex, joined: LogIndex) -> Joint {
+    Joint {
+        checkpoint,
+        checkpoint_term: TERM,
+        joined,
+        term: TERM,
+        leader: LEADER,
+        source_tip: None,
+        before_tip: None,
+    }
+}
+
 /// The running source, which performs one step of `during` for each request of the target.
 pub(crate) struct Alive<'l, 's> {
     pub(crate) life: &'l mut Life<SimDisk>,
@@ -81,6 +94,7 @@ pub(crate) fn pass(
     }
 }
 
+#[derive(Default)]
 struct Fate {
     piece_keys: usize,
     /// For each pass, the number of requests after which the connection breaks. `crashes` has, for each attempt, the
@@ -150,13 +164,9 @@ fn try_copy<'a>(
             continue;
         }
         let joint = Joint {
-            checkpoint,
             checkpoint_term: term,
-            joined: alive.life.node.logged(),
-            term: TERM,
-            leader: LEADER,
             source_tip: alive.life.node.store.ancestry_tip(),
-            before_tip: None,
+            ..joint_at(checkpoint, alive.life.node.logged())
         };
         return target.finish(&identity(), [8; 16], joint);
     }
@@ -318,10 +328,7 @@ fn a_copy_whose_sync_failed_copies_again_what_never_got_to_the_disk() {
         drop(log);
         let fate = Fate {
             piece_keys: 10,
-            breaks: Vec::new(),
-            crashes: Vec::new(),
-            sound: false,
-            seed: 0,
+            ..Fate::default()
         };
         disk.fail_sync_after(syncs);
         let mut failed = 0;
@@ -426,15 +433,7 @@ fn a_resync_that_ends_no_later_than_the_previous_one_still_raises_the_joined_ind
         let Node { disk, meta, log, .. } = Life::begin(SimDisk::new()).node;
         drop(log);
         let target = Target::begin(disk, meta, &previous, false, None, 0, &mut |_, _| {}).unwrap();
-        let joint = Joint {
-            checkpoint: LogIndex(10),
-            checkpoint_term: TERM,
-            joined: LogIndex(end),
-            term: TERM,
-            leader: LEADER,
-            source_tip: None,
-            before_tip: None,
-        };
+        let joint = joint_at(LogIndex(10), LogIndex(end));
         let resynced = target.finish(&previous, [8; 16], joint).unwrap();
         assert_eq!(resynced.joined, LogIndex(expected));
     }
@@ -450,10 +449,7 @@ fn a_resynced_store_knows_the_entries_that_it_has_yet_to_apply() {
     let tip = source.node.store.ancestry_tip().unwrap();
     let fate = Fate {
         piece_keys: 10,
-        breaks: Vec::new(),
-        crashes: Vec::new(),
-        sound: false,
-        seed: 0,
+        ..Fate::default()
     };
     let mut alive = Alive {
         life: &mut source,

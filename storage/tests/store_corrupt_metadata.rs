@@ -3,15 +3,15 @@
 use crate::model::ops;
 use crate::node::script::{Step, steps};
 use crate::node::{Node, identity, look};
-use crate::store_copy::{Alive, life, pass};
+use crate::store_copy::{Alive, joint_at, life, pass};
 use bytes::Bytes;
 use holdfast_storage::disk::Disk as _;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::meta::{Change, Meta};
-use holdfast_storage::resync::{Joint, Source, history};
+use holdfast_storage::resync::{Source, history};
 use holdfast_storage::store::identity::Identity;
-use holdfast_storage::types::{LogIndex, Term};
+use holdfast_storage::types::LogIndex;
 use proptest::prelude::*;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -30,15 +30,7 @@ fn repair(before: &[Step], missed: &[Step], kind: u8, crashes: &[u64], seed: u64
     assert!(meta.get(&[kind]).is_err());
 
     let checkpoint = source.node.logged();
-    let joint = Joint {
-        checkpoint,
-        checkpoint_term: Term(3),
-        joined: checkpoint,
-        term: Term(3),
-        leader: 1,
-        source_tip: None,
-        before_tip: None,
-    };
+    let joint = joint_at(checkpoint, checkpoint);
     let reader = Source::with_pieces_of(source.node.store.clone(), 7);
     let mut resync = || -> Result<Identity, StoreError> {
         let identity = Identity::read(&disk)?.expect("it is formatted");

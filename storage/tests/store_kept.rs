@@ -5,7 +5,7 @@ use crate::model::fs::Model;
 use crate::model::{at, build, ops};
 use crate::node::script::{Life, Step, borders, steps};
 use crate::node::{Node, identity, look};
-use crate::store_copy::{Alive, life, pass};
+use crate::store_copy::{Alive, joint_at, life, pass};
 use holdfast_storage::apply::Committed;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::disk::sim::SimDisk;
@@ -16,7 +16,7 @@ use holdfast_storage::open::{self, recover};
 use holdfast_storage::plan::op::Op;
 use holdfast_storage::resync::{Joint, Source, Target};
 use holdfast_storage::store::identity::Identity;
-use holdfast_storage::types::{Ino, Term};
+use holdfast_storage::types::Ino;
 use proptest::prelude::*;
 
 const RESERVE: u64 = 1 << 20;
@@ -65,13 +65,8 @@ impl Stopped {
         alive.life.settle().unwrap();
         let (log, last) = (alive.life.node.log.reader(), alive.life.node.logged());
         let joint = Joint {
-            checkpoint,
             checkpoint_term: log.term(checkpoint).unwrap_or_default(),
-            joined: last.next(),
-            term: Term(3),
-            leader: 1,
-            source_tip: None,
-            before_tip: None,
+            ..joint_at(checkpoint, last.next())
         };
         let identity = target.finish(&self.identity()?, [8; 16], joint)?;
         let mut node = Node::open_as(self.disk.clone(), self.meta.clone(), identity)?;
@@ -230,15 +225,7 @@ fn transfer(target: &mut Target<SimDisk, SimMeta>, source: &mut Life<SimDisk>) {
 /// Returns the end of a resync whose redo needs one more entry.
 fn joint_after(source: &Life<SimDisk>) -> Joint {
     let checkpoint = source.node.logged();
-    Joint {
-        checkpoint,
-        checkpoint_term: Term(3),
-        joined: checkpoint.next(),
-        term: Term(3),
-        leader: 1,
-        source_tip: None,
-        before_tip: None,
-    }
+    joint_at(checkpoint, checkpoint.next())
 }
 
 #[test]

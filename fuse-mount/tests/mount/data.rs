@@ -22,6 +22,11 @@ fn read_write(path: &std::path::Path) -> File {
         .unwrap()
 }
 
+fn read_write_with(path: &std::path::Path, flags: i32) -> File {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).custom_flags(flags).open(path).unwrap()
+}
+
 fn open_direct(path: &std::path::Path) -> File {
     let mut options = OpenOptions::new();
     options.write(true).custom_flags(libc::O_DIRECT).open(path).unwrap()
@@ -95,12 +100,7 @@ fn direct_io_sees_what_cached_io_wrote() {
     let fs = Fixture::new();
     let path = fs.path("a");
     fs::write(&path, [1; 8192]).unwrap();
-    let direct = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .custom_flags(libc::O_DIRECT)
-        .open(&path)
-        .unwrap();
+    let direct = read_write_with(&path, libc::O_DIRECT);
     let cached = File::open(&path).unwrap();
     let mut block = [0; 4096];
     cached.read_exact_at(&mut block, 4096).unwrap();
@@ -119,12 +119,7 @@ fn a_shared_mapping_is_written_back() {
         let fs = Fixture::new();
         let path = fs.path("a");
         fs::write(&path, [0; 8192]).unwrap();
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .custom_flags(flags)
-            .open(&path)
-            .unwrap();
+        let file = read_write_with(&path, flags);
         // SAFETY: This is a new mapping of 8 KiB at an address that the kernel chooses. It is used within its bounds
         // and unmapped below.
         unsafe {
