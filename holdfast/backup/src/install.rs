@@ -4,6 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_cluster::server::files::SYSTEMD;
+use holdfast_cluster::server::services::write_file;
+use holdfast_cluster::server::{ANSWER_WITHIN, SETTINGS_FILE, backup_key};
 use holdfast_config::assignments;
 use holdfast_config::preflight::files::find_program;
 use holdfast_proto::setup::backup_settings::Stage;
@@ -11,15 +14,11 @@ use holdfast_proto::setup::{BackupSettings, BackupsSetUp};
 use holdfast_system::safe_path::RootedPath;
 use holdfast_system::{Limit, Program, escape, systemctl};
 
-use holdfast_cluster::server::files::SYSTEMD;
-use holdfast_cluster::server::services::write_file;
-use holdfast_cluster::server::{ANSWER_WITHIN, SETTINGS_FILE, backup_key};
-
-pub const PASSWORD_FILE: &str = "backup.password";
+pub(crate) const PASSWORD_FILE: &str = "backup.password";
 const TIMER: &str = "holdfast-backup.timer";
 
 /// Returns a variable assignment that the shell and systemd parse in the same way.
-pub fn assignment(name: &str, value: &str) -> Result<String> {
+pub(crate) fn assignment(name: &str, value: &str) -> Result<String> {
     ensure!(
         !value.contains(char::is_control),
         "{name}: expected a value without control characters"
@@ -65,7 +64,7 @@ fn replace(file: &Path, text: &str) -> Result<Option<String>> {
 }
 
 /// Writes the password unless this node has one, so that a new repository is never left without it.
-pub fn keep_password(config_file: &Path, password: &str) -> Result<()> {
+pub(crate) fn keep_password(config_file: &Path, password: &str) -> Result<()> {
     let file = config_file.with_file_name(PASSWORD_FILE);
     if file.exists() {
         Ok(())
@@ -79,7 +78,7 @@ fn schedule_file() -> PathBuf {
 }
 
 /// Returns the schedule that an earlier setup has written.
-pub fn installed_calendar() -> Option<String> {
+pub(crate) fn installed_calendar() -> Option<String> {
     let text = fs::read_to_string(schedule_file()).ok()?;
     assignments::values(&text, "OnCalendar").last().map(str::to_owned)
 }

@@ -5,7 +5,7 @@
 pub mod commands;
 pub mod install;
 pub mod procedures;
-pub mod restic;
+mod restic;
 pub mod restore;
 pub mod service;
 pub mod snapshot;

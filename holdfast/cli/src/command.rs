@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-
 use holdfast_cluster::commands::{classes, operate, switchover};
 use holdfast_cluster::terminal::target::Target;
 use holdfast_daemon::check::command::Check;

@@ -11,13 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use holdfast_cluster::terminal::background::{MESSAGE_BYTES_MAX, Message, VARIABLE};
+use holdfast_cluster::terminal::{progress, target};
 use rustix::fs::{MemfdFlags, OFlags, fcntl_setfl, fstat, memfd_create};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socketpair};
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
-
-use holdfast_cluster::terminal::background::{MESSAGE_BYTES_MAX, Message, VARIABLE};
-use holdfast_cluster::terminal::{progress, target};
 
 const POLL_EVERY: Duration = Duration::from_millis(10);
 

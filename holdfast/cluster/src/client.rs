@@ -3,7 +3,7 @@
 pub mod classes;
 pub mod configure;
 pub mod idle;
-pub mod local_files;
+pub(crate) mod local_files;
 pub mod nodes;
 pub mod outcome;
 pub mod pbx;

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::{PeerError, Peers, calling_peer_id};
 use holdfast_monitoring::panics::restarting;
 use holdfast_proto::connections::connections_client::ConnectionsClient;
 use holdfast_proto::connections::connections_server::Connections;
@@ -14,9 +16,6 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::peers::{PeerError, Peers, calling_peer_id};
 
 const RETRY: Duration = Duration::from_millis(500);
 

@@ -1,8 +1,8 @@
 //! The `Control` service, which answers status queries and runs the operator's checks, scrubs and switchovers.
 
 use crate::repair::Repairer;
-use crate::status::Sources;
-use crate::{check, classes, status};
+use crate::status::{self, Sources};
+use crate::{check, classes};
 use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::peers::{Peers, admit, calling_peer_id, forward};
 use holdfast_cluster::node::sync::blocking;

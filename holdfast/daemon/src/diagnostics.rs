@@ -4,13 +4,12 @@
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::{admit, calling_peer_id};
 use holdfast_proto::diagnostics::diagnostics_server::Diagnostics;
 use holdfast_proto::diagnostics::{Attempt, ConnectBackAnswer, ConnectBackRequest, LocateRequest, Location};
 use holdfast_setup::server::preflight::network::{connect, route_mtu};
 use tonic::{Request, Response, Status};
-
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::peers::{admit, calling_peer_id};
 
 #[derive(Clone)]
 pub(crate) struct DiagnosticsService(pub(crate) Arc<LocalNode>);

@@ -1,15 +1,15 @@
 //! Receives the report of a peer's vip-agent that the daemon on that peer has exited. The consensus core decides
 //! whether the report still applies.
 
+use std::sync::Arc;
+
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::calling_peer_id;
 use holdfast_proto::failover::exits_server::Exits;
 use holdfast_proto::failover::{ExitAnswer, ExitNotice};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::raft::core::Leadership;
-use std::sync::Arc;
 use tonic::{Request, Response, Status};
-
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::peers::calling_peer_id;
 
 pub(crate) struct ExitService(pub(crate) Arc<LocalNode>);
 

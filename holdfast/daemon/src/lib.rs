@@ -16,8 +16,8 @@ mod drill;
 mod exits;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
-pub mod host;
-pub mod last_heard;
+mod host;
+mod last_heard;
 mod listen;
 mod local_files;
 mod membership;
@@ -41,9 +41,13 @@ mod switchover;
 mod waiting;
 mod wiring;
 
+use std::sync::Arc;
+
 use anyhow::Context as _;
 use holdfast_backup::snapshot;
 use holdfast_cluster::node::live::Live;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::Peers;
 use holdfast_cluster::node::sync;
 use holdfast_config::Config;
 use holdfast_monitoring::Monitor;
@@ -57,13 +61,10 @@ use holdfast_storage::RealStore;
 use holdfast_storage::error::chain;
 use holdfast_storage::meta::Meta as _;
 use holdfast_system::clock::boottime_ms;
+
 use options::options;
 use resync::{Outcome, Start};
-use std::sync::Arc;
 use stop::Stop;
-
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::peers::Peers;
 
 /// The log filter that applies unless `RUST_LOG` is set. The FUSE library is silenced because it logs an error whenever
 /// a killed program no longer waits for its reply. Its relevant failures are also returned as errors. The S3

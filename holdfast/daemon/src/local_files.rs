@@ -7,6 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_cluster::node::cadence::next_turn;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::admit;
+use holdfast_cluster::node::sync::{answer, blocking};
 use holdfast_cluster::server::local_changes::{
     LocalDirectory, ReplicatedDigests, full_path, is_watched, read_replicated,
 };
@@ -20,10 +23,6 @@ use holdfast_system::clock::boottime_ms;
 use holdfast_system::escape;
 use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
-
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::peers::admit;
-use holdfast_cluster::node::sync::{answer, blocking};
 
 const EVERY: Duration = Duration::from_secs(1);
 /// The minimum pause between two scans of a directory. It is longer on the active node, where the bind covers the local

@@ -4,6 +4,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::{Peers, calling_peer_id, refuse_peer};
 use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::{Key, Owner, Record, leaving_node, procedures};
 use holdfast_proto::control::operator_server::Operator;
@@ -12,10 +15,6 @@ use holdfast_replicator::node::role::Role;
 use holdfast_replicator::register::{self, Environment as _, WriteError};
 use holdfast_system::clock::unix_ms;
 use tonic::{Request, Response, Status};
-
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::orders::Register;
-use holdfast_cluster::node::peers::{Peers, calling_peer_id, refuse_peer};
 
 #[derive(Clone)]
 pub(crate) struct OperatorService {

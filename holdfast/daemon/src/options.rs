@@ -2,10 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use holdfast_cluster::node::local::floors;
 use holdfast_config::Config;
 use holdfast_replicator::Options;
-
-use holdfast_cluster::node::local::floors;
 
 /// Returns how long the units may take to stop, one after the other.
 pub(crate) fn units_stop(config: &Config) -> std::time::Duration {

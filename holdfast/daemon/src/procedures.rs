@@ -12,6 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_cluster::node::cadence::next_turn;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::sync::blocking;
 use holdfast_cluster::procedure::files::{Files, Request};
 use holdfast_cluster::procedure::restore_marker::RESTORE;
 use holdfast_health::status::procedures::{self, Progress};
@@ -21,10 +24,6 @@ use holdfast_proto::control::{Order, Orders};
 use holdfast_replicator::register;
 use holdfast_system::clock::{boottime_ms, unix_ms};
 use holdfast_system::escape;
-
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::orders::Register;
-use holdfast_cluster::node::sync::blocking;
 
 const POLL_EVERY: Duration = Duration::from_millis(250);
 /// The delay between two attempts starts at the first value and doubles up to the second.

@@ -6,6 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_cluster::node::cadence::next_turn;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::Peers;
+use holdfast_cluster::node::sync::blocking;
 use holdfast_proto::control::NodeStatus;
 use holdfast_proto::recovery::founding_server::Founding;
 use holdfast_proto::recovery::moves_client::MovesClient;
@@ -22,10 +26,6 @@ use tonic::{Request, Response, Status};
 
 use crate::membership;
 use crate::options::directory_of;
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::orders::Register;
-use holdfast_cluster::node::peers::Peers;
-use holdfast_cluster::node::sync::blocking;
 
 const RECORD_EVERY: Duration = Duration::from_secs(1);
 const ANNOUNCE_WITHIN: Duration = Duration::from_millis(900);

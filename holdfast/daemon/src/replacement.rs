@@ -5,6 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_cluster::node::cadence::next_turn;
+use holdfast_cluster::node::invitation::{self, Claim, Invitation, Refusal};
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::sync::blocking;
 use holdfast_proto::joining::joining_server::Joining;
 use holdfast_proto::joining::{Credentials, RedeemRequest};
 use holdfast_replicator::register::{Environment as _, keys};
@@ -15,10 +19,6 @@ use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 use crate::options::directory_of;
-use holdfast_cluster::node::invitation::{self, Claim, Invitation, Refusal};
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::orders::Register;
-use holdfast_cluster::node::sync::blocking;
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
 

@@ -8,12 +8,12 @@
 
 use std::time::Duration;
 
+use holdfast_cluster::node::peers::Peers;
 use holdfast_health::status::view::is_up;
 use holdfast_proto::control::NodeStatus;
 use tokio::time::{Instant, sleep};
 
 use crate::notify;
-use holdfast_cluster::node::peers::Peers;
 
 /// How long the daemon waits for the last agent to begin its stop. If it does not, that machine stays up.
 const STOP_BEGINS_WITHIN: Duration = Duration::from_secs(30);

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_cluster::node::cadence::next_turn;
+use holdfast_cluster::node::local::{LocalNode, floors};
 use holdfast_health::catalog::Problem;
 use holdfast_replicator::write::space::Shortage;
 use holdfast_system::clock::boottime_ms;
 use parking_lot::Mutex;
-
-use holdfast_cluster::node::local::{LocalNode, floors};
 
 #[derive(Default)]
 pub(crate) struct Warnings(Mutex<Vec<Problem>>);

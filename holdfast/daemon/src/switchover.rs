@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::Peers;
 use holdfast_health::catalog::{Finding, Findings};
 use holdfast_health::placement::{Facts, Node, Reason, Switchover, place};
 use holdfast_health::status::software;
@@ -11,9 +13,6 @@ use holdfast_replicator::node::SwitchoverError;
 use holdfast_system::clock::boottime_ms;
 use tokio::sync::mpsc;
 use tonic::Status;
-
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::peers::Peers;
 
 /// How long a new active node may take until it serves.
 const SERVING_MS_MAX: u64 = 30_000;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use holdfast_cluster::node::orders::Register;
 use holdfast_health::status::Key;
 use holdfast_proto::control::waiting_orders_server::WaitingOrders;
 use holdfast_proto::control::{Order, Orders, WaitingOrder};
@@ -9,8 +10,6 @@ use holdfast_replicator::register::{self, Environment as _};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-
-use holdfast_cluster::node::orders::Register;
 
 pub(crate) struct WaitingService(Arc<Register>);
 

@@ -5,11 +5,16 @@
 
 use std::sync::Arc;
 
+use holdfast_backup::snapshot;
+use holdfast_cluster::node::integrity::{self, Integrity};
+use holdfast_cluster::node::live::Live;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::{self, Register};
+use holdfast_cluster::node::peers::Peers;
 use holdfast_cluster::node::restore;
 use holdfast_health::status::Key;
-use holdfast_monitoring::Monitor;
 use holdfast_monitoring::panics::{essential, restarting};
-use holdfast_monitoring::role_events;
+use holdfast_monitoring::{Monitor, role_events};
 use holdfast_proto::backups::holds_server::HoldsServer;
 use holdfast_proto::configure::coordinator_server::CoordinatorServer;
 use holdfast_proto::configure::participant_server::ParticipantServer;
@@ -18,6 +23,7 @@ use holdfast_proto::control::agent_server::AgentServer;
 use holdfast_proto::control::control_server::ControlServer;
 use holdfast_proto::control::operator_server::OperatorServer;
 use holdfast_proto::control::places_server::PlacesServer;
+use holdfast_proto::control::waiting_orders_server::WaitingOrdersServer;
 use holdfast_proto::control::{NodeStatus, Role};
 use holdfast_proto::copy::copy_server::CopyServer;
 use holdfast_proto::diagnostics::diagnostics_server::DiagnosticsServer;
@@ -33,6 +39,7 @@ use holdfast_proto::repair::repair_server::RepairServer;
 use holdfast_proto::setup::host_server::HostServer;
 use holdfast_proto::setup::machine_server::MachineServer;
 use holdfast_proto::software::software_server::SoftwareServer;
+use holdfast_recordings::service::Sessions;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::runtime::net::reach::Reach;
 use holdfast_storage::error::StoreError;
@@ -51,25 +58,16 @@ use crate::drill::DrillService;
 use crate::exits::ExitService;
 use crate::host::HostService;
 use crate::local_files::LocalFilesService;
-use crate::membership::MembershipService;
-use crate::mounts::Mounts;
+use crate::membership::{self, MembershipService};
+use crate::mounts::{self, Mounts};
 use crate::operator::OperatorService;
 use crate::recovery::{self, FoundingService, MovesService};
-use crate::repair::{RepairService, Repairer};
+use crate::repair::{self, RepairService, Repairer};
 use crate::replacement::Replacements;
 use crate::resync::{Offers, ResyncService};
-use crate::status::Sources;
+use crate::status::{self, Sources};
 use crate::waiting::WaitingService;
-use crate::{classes, last_heard, membership, mounts, procedures, readiness, repair, software, space, status};
-use holdfast_backup::snapshot;
-use holdfast_cluster::node::integrity::Integrity;
-use holdfast_cluster::node::live::Live;
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::orders::Register;
-use holdfast_cluster::node::peers::Peers;
-use holdfast_cluster::node::{integrity, orders};
-use holdfast_proto::control::waiting_orders_server::WaitingOrdersServer;
-use holdfast_recordings::service::Sessions;
+use crate::{classes, last_heard, procedures, readiness, software, space};
 
 /// Creates the parts that tasks and services share. They are returned as `Sources`, because the node's status is built
 /// from them.

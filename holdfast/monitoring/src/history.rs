@@ -4,13 +4,13 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::events::Event;
+use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
+use holdfast_cluster::error::Result;
 use holdfast_proto::events::events_client::EventsClient;
 use holdfast_proto::events::{Cursor, ReadRequest};
 use holdfast_system::clock::Stopwatch;
 
-use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
-use holdfast_cluster::error::Result;
+use crate::events::Event;
 
 /// Reads the events so far, and then follows the new ones. `take` returns each event only once, even if it is revised
 /// or read again.

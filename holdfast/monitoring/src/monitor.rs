@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use holdfast_cluster::node::cadence::next_turn;
 use holdfast_config::monitoring::{self, Monitoring};
 use holdfast_config::redact::Redactor;
 use holdfast_config::{Config, Vip};
@@ -23,7 +24,6 @@ use crate::events::{Draft, Event, file, kind};
 use crate::roles::Roles;
 use crate::targets::{self, Target};
 use crate::traffic;
-use holdfast_cluster::node::cadence::next_turn;
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 /// A status that is older than this is neither served nor acted on.

@@ -5,9 +5,6 @@
 
 use std::sync::Arc;
 
-use crate::events::{Draft, kind};
-use crate::memory_pressure::MemoryPressure;
-use crate::monitor::Monitor;
 use holdfast_config::Config;
 use holdfast_health::catalog::Severity;
 use holdfast_health::status::view::phases;
@@ -17,6 +14,10 @@ use holdfast_replicator::Handle;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::{self, View};
 use holdfast_replicator::raft::released::FAILBACK;
+
+use crate::events::{Draft, kind};
+use crate::memory_pressure::MemoryPressure;
+use crate::monitor::Monitor;
 
 /// A promotion's event is provisional, which delays its alert, until the VIP and the PBX are up, but at most for this
 /// long after the mount. Phases that end later still reach the history.

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use holdfast_config::Config;
 use holdfast_proto::control::Failover;
 use holdfast_proto::events::Handover;
 use holdfast_replicator::node::role::Role;
@@ -15,8 +16,6 @@ use holdfast_replicator::node::view::{self, View};
 use holdfast_replicator::raft::released::{DRAINED, FAILBACK, PLANNED};
 use holdfast_system::clock::{boottime_ms, unix_ms};
 use parking_lot::Mutex;
-
-use holdfast_config::Config;
 
 const TERMS_KEPT: usize = 64;
 

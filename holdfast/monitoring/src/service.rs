@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::Monitor;
+use holdfast_cluster::node::live::Live;
+use holdfast_cluster::node::peers::{Client, admit};
 use holdfast_proto::events::events_client::EventsClient;
 use holdfast_proto::events::events_server::Events;
 use holdfast_proto::events::{ReadRequest, ReadResponse};
 use tonic::{Request, Response, Status};
 
-use holdfast_cluster::node::live::Live;
-use holdfast_cluster::node::peers::{Client, admit};
+use crate::Monitor;
 
 /// How long a peer holds a request open while it has no new event. With this long polling, an event arrives within
 /// milliseconds.

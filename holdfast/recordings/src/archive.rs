@@ -27,7 +27,7 @@ pub(crate) const CURRENT: Bytes = Bytes::from_static(b"mrec/archive");
 const ADDRESSES: &str = "mrec/address/";
 
 /// An archive whose marker has been read.
-pub struct Archive {
+pub(crate) struct Archive {
     pub store: Box<dyn Store>,
     pub known: KnownArchive,
     /// The names of the objects that are being uploaded.
@@ -48,23 +48,23 @@ pub(crate) fn owner_key(archive_id: &str) -> Bytes {
 }
 
 /// Returns the archive that was used last.
-pub fn current(volume: &impl Volume) -> Result<Option<KnownArchive>> {
+pub(crate) fn current(volume: &impl Volume) -> Result<Option<KnownArchive>> {
     volume.get(&CURRENT)?.map(decode).transpose()
 }
 
 /// Returns the archive that was last seen at this address.
-pub fn known_at(volume: &impl Volume, address: &KnownArchive) -> Result<Option<KnownArchive>> {
+pub(crate) fn known_at(volume: &impl Volume, address: &KnownArchive) -> Result<Option<KnownArchive>> {
     volume.get(&address_key(address))?.map(decode).transpose()
 }
 
 /// Returns every address that has been used, each with the archive that was last seen there.
-pub fn all_known(volume: &impl Volume) -> Result<Vec<KnownArchive>> {
+pub(crate) fn all_known(volume: &impl Volume) -> Result<Vec<KnownArchive>> {
     volume.scan(ADDRESSES.into()).map(|found| decode(found?.1)).collect()
 }
 
 /// Returns true if the record says that the copy was uploaded to this archive. A record of release 0.1.0 has no archive
 /// id, so its URL is compared.
-pub fn holds(archive: &KnownArchive, copy: &ArchivedCopy) -> bool {
+pub(crate) fn holds(archive: &KnownArchive, copy: &ArchivedCopy) -> bool {
     match copy.archive.as_str() {
         "" => copy.url == archive.url,
         id => id == archive.id,
@@ -72,7 +72,7 @@ pub fn holds(archive: &KnownArchive, copy: &ArchivedCopy) -> bool {
 }
 
 /// Reads the archive's id from its marker. Returns `None` if there is no marker.
-pub async fn marker(store: &dyn Store) -> Result<Option<String>> {
+pub(crate) async fn marker(store: &dyn Store) -> Result<Option<String>> {
     let parse = |content: Vec<u8>| {
         let text = String::from_utf8_lossy(&content);
         let id = text.trim_end().strip_prefix(MARKER_START).map(str::to_owned);
@@ -102,7 +102,7 @@ impl Archive {
     ///
     /// An address that has been used before must still have the same marker, unless `is_replaced` says that the
     /// operator has replaced the archive.
-    pub async fn attach(
+    pub(crate) async fn attach(
         volume: &impl Volume,
         store: Box<dyn Store>,
         address: KnownArchive,
@@ -156,7 +156,7 @@ impl Archive {
     }
 
     /// Opens an archive that the cluster knows. It fails unless the store has that archive's marker.
-    pub async fn open(store: Box<dyn Store>, known: KnownArchive) -> Result<Self> {
+    pub(crate) async fn open(store: Box<dyn Store>, known: KnownArchive) -> Result<Self> {
         let reserved = Rc::default();
         let archive = Self { store, known, reserved };
         archive.confirm().await.map(|()| archive)
@@ -172,14 +172,14 @@ impl Archive {
 
     /// Shares the reserved object names with an earlier connection to the archive, whose uploads may still be running.
     #[must_use]
-    pub fn succeeding(self, earlier: Option<&Self>) -> Self {
+    pub(crate) fn succeeding(self, earlier: Option<&Self>) -> Self {
         let reserved = Rc::clone(&earlier.unwrap_or(&self).reserved);
         Self { reserved, ..self }
     }
 
     /// Reads the marker, and fails unless the store still is this archive. A share can be unmounted at any time, so
     /// callers confirm the archive before they rely on what they have read from it.
-    pub async fn confirm(&self) -> Result<()> {
+    pub(crate) async fn confirm(&self) -> Result<()> {
         let is_same = marker(&*self.store).await?.as_ref() == Some(&self.known.id);
         #[cfg(test)]
         let is_same = is_same || crate::model::Mutation::TrustTheAddress.is_on();

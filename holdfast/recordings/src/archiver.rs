@@ -65,7 +65,7 @@ fn set_failure(reported: &mut Option<(String, u64)>, why: Option<String>) {
 
 /// Makes a second attempt after a failure. The store repeats a refused request itself, but not one that has hung, and
 /// the next pass over the copies may be a day away.
-pub async fn twice<T, E>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> Result<T, E> {
+pub(crate) async fn twice<T, E>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> Result<T, E> {
     match attempt().await {
         Err(_) => attempt().await,
         done => done,
@@ -89,7 +89,7 @@ struct Archiver<'a> {
 }
 
 /// Runs all loops until the future is dropped. Accesses to the volume block, so this needs a thread of its own.
-pub async fn run(session: &Session, settings: Settings) {
+pub(crate) async fn run(session: &Session, settings: Settings) {
     let archiver = Archiver {
         session,
         opening: tokio::sync::Mutex::default(),

@@ -14,7 +14,7 @@ impl Archive {
     ///
     /// The object is downloaded and hashed if `must_read` is set or it was missing before. Otherwise only its size and
     /// its label (the hash that was stored with it) are compared.
-    pub async fn audit(&self, volume: &impl Volume, listed: &mut Listed, must_read: bool) -> Result<bool> {
+    pub(crate) async fn audit(&self, volume: &impl Volume, listed: &mut Listed, must_read: bool) -> Result<bool> {
         let copy = listed.copy.clone();
         if copy.verified_unix_ms == 0 {
             return Ok(false);

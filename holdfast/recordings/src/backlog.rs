@@ -42,7 +42,7 @@ impl Unlisted {
 }
 
 #[derive(Default)]
-pub struct Backlog {
+pub(crate) struct Backlog {
     /// The listed files, by inode number.
     files: BTreeMap<u64, Waiting>,
     /// The total size of `files`.
@@ -67,7 +67,7 @@ pub struct Backlog {
 
 impl Backlog {
     /// Adds a file, or notes that a listed file has changed.
-    pub fn add(&mut self, ino: u64, size: u64, now_ms: u64) {
+    pub(crate) fn add(&mut self, ino: u64, size: u64, now_ms: u64) {
         if let Some(waiting) = self.files.get_mut(&ino) {
             self.bytes = self.bytes - waiting.size + size;
             waiting.size = size;
@@ -88,12 +88,12 @@ impl Backlog {
     }
 
     /// Forgets the unlisted files, because a scan is about to count them again.
-    pub fn begin_scan(&mut self) {
+    pub(crate) fn begin_scan(&mut self) {
         self.unlisted = Unlisted::default();
     }
 
     /// Returns true if there are unlisted files, and room to list more of them.
-    pub fn needs_scan(&self) -> bool {
+    pub(crate) fn needs_scan(&self) -> bool {
         self.unlisted.files > 0 && self.files.len() < FILES_MAX / 2 && !self.has_postponed
     }
 
@@ -114,7 +114,7 @@ impl Backlog {
     }
 
     /// Forgets all waiting files and their failures. The claims and the totals stay.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Self {
             claimed: std::mem::take(&mut self.claimed),
             counts: std::mem::take(&mut self.counts),
@@ -123,16 +123,16 @@ impl Backlog {
     }
 
     /// Claims a file until `release`. Returns false if it is claimed already.
-    pub fn claim(&mut self, ino: u64) -> bool {
+    pub(crate) fn claim(&mut self, ino: u64) -> bool {
         self.claimed.insert(ino)
     }
 
-    pub fn release(&mut self, ino: u64) {
+    pub(crate) fn release(&mut self, ino: u64) {
         self.claimed.remove(&ino);
     }
 
     /// Claims the next file that is due, and returns its inode number. The file stays listed until `finished`.
-    pub fn take(&mut self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn take(&mut self, now_ms: u64) -> Option<u64> {
         let next = self.last_taken + 1;
         let mut in_turn = self.files.range(next..).chain(self.files.range(..next));
         let (&ino, _) = in_turn.find(|(ino, waiting)| waiting.due_ms <= now_ms && !self.claimed.contains(*ino))?;
@@ -144,7 +144,7 @@ impl Backlog {
 
     /// Notes that the file is archived, or need not be. `sent` is its size if this node uploaded it. A file that has
     /// changed since `take` stays listed.
-    pub fn finished(&mut self, ino: u64, sent: Option<u64>) {
+    pub(crate) fn finished(&mut self, ino: u64, sent: Option<u64>) {
         if let Some(bytes) = sent {
             self.counts.uploaded_files += 1;
             self.counts.uploaded_bytes += bytes;
@@ -166,7 +166,7 @@ impl Backlog {
 
     /// Notes a failed upload, and schedules the retry with exponential backoff. Returns true if this is the first
     /// failure after a time without any.
-    pub fn failed(&mut self, ino: u64, why: String, now_ms: u64, unix_ms: u64) -> bool {
+    pub(crate) fn failed(&mut self, ino: u64, why: String, now_ms: u64, unix_ms: u64) -> bool {
         self.counts.failures += 1;
         let Some(waiting) = self.files.get_mut(&ino) else {
             return false;
@@ -180,18 +180,18 @@ impl Backlog {
     }
 
     /// Returns the last error and the time at which the failures began, if they have lasted long enough to be reported.
-    pub fn failure(&self) -> Option<(String, u64)> {
+    pub(crate) fn failure(&self) -> Option<(String, u64)> {
         let is_lasting = self.failures_in_a_row >= FAILURES_REPORTED || self.failing_files > 0;
         self.failure.clone().filter(|_| is_lasting)
     }
 
     /// Returns for how long the oldest listed file has waited.
-    pub fn age_ms(&self, now_ms: u64) -> u64 {
+    pub(crate) fn age_ms(&self, now_ms: u64) -> u64 {
         let oldest = self.files.values().map(|waiting| waiting.since_ms).min();
         oldest.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))
     }
 
-    pub fn status(&self) -> RecordingsStatus {
+    pub(crate) fn status(&self) -> RecordingsStatus {
         RecordingsStatus {
             backlog_files: self.files.len() as u64 + self.unlisted.files,
             backlog_bytes: self.bytes + self.unlisted.bytes,

@@ -191,7 +191,7 @@ pub fn import(volume: &impl Volume, list: &CarriedList) -> Result<()> {
 }
 
 /// Applies the imported holds and times to the copies that the catalog already lists.
-pub fn apply_to_catalog(volume: &impl Volume) -> Result<()> {
+pub(crate) fn apply_to_catalog(volume: &impl Volume) -> Result<()> {
     for listed in catalog::within(volume, b"") {
         // The scan holds no lock, so each record is read again under the lock.
         let (key, _editing) = (listed?.key, volume.edit());
@@ -209,7 +209,7 @@ pub fn apply_to_catalog(volume: &impl Volume) -> Result<()> {
 
 /// Returns true if the archive's index has been read, and lists a copy that was verified before `unix_ms`. The archive
 /// then has the holds of that time too.
-pub fn has_archive_from(volume: &impl Volume, unix_ms: u64) -> Result<bool> {
+pub(crate) fn has_archive_from(volume: &impl Volume, unix_ms: u64) -> Result<bool> {
     let Some(current) = archive::current(volume)?.filter(|current| current.is_indexed) else {
         return Ok(false);
     };

@@ -29,7 +29,7 @@ const CHANGES_MAX: usize = 64;
 
 /// The record of an archived copy, with its key and the path and hash that are in the key.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Listed {
+pub(crate) struct Listed {
     pub key: Bytes,
     pub path: Bytes,
     pub hash: Hash,
@@ -46,18 +46,18 @@ impl Listed {
     }
 
     /// True if the upload was verified, and the object has not been found missing since.
-    pub fn is_intact(&self) -> bool {
+    pub(crate) fn is_intact(&self) -> bool {
         self.copy.verified_unix_ms > 0 && !self.copy.missing
     }
 }
 
 /// Returns the short id by which the operator selects a content, as in `--id`.
-pub fn copy_id(hash: &Hash) -> String {
+pub(crate) fn copy_id(hash: &Hash) -> String {
     crate::hex(hash)[..12].to_owned()
 }
 
 /// Returns the path in the key of an archived copy.
-pub fn path_in(key: &Bytes) -> Option<Bytes> {
+pub(crate) fn path_in(key: &Bytes) -> Option<Bytes> {
     Some(key.slice_ref(key.strip_prefix(COPIES)?.split(|byte| *byte == 0).next()?))
 }
 
@@ -86,12 +86,12 @@ fn decode_record(value: Bytes) -> Result<FileRecord> {
 }
 
 /// Returns the record of a file, which is empty if none is stored.
-pub fn record(volume: &impl Volume, ino: u64) -> Result<FileRecord> {
+pub(crate) fn record(volume: &impl Volume, ino: u64) -> Result<FileRecord> {
     decode_record(volume.get(&file_key(ino))?.unwrap_or_default())
 }
 
 /// The records of all files, with their inode numbers. Some of the files may have been deleted.
-pub fn records(volume: &impl Volume) -> impl Iterator<Item = Result<(u64, FileRecord)>> {
+pub(crate) fn records(volume: &impl Volume) -> impl Iterator<Item = Result<(u64, FileRecord)>> {
     volume.scan(FILES.into()).map(|found| {
         let (key, value) = found?;
         let ino = key.last_chunk().ok_or(Error::Corrupt("the key of a recording"))?;
@@ -99,7 +99,7 @@ pub fn records(volume: &impl Volume) -> impl Iterator<Item = Result<(u64, FileRe
     })
 }
 
-pub fn get(volume: &impl Volume, key: &Bytes) -> Result<Option<Listed>> {
+pub(crate) fn get(volume: &impl Volume, key: &Bytes) -> Result<Option<Listed>> {
     volume
         .get(key)?
         .map(|value| Listed::decode(key.clone(), value))
@@ -113,12 +113,12 @@ fn scan(volume: &impl Volume, prefix: Vec<u8>) -> impl Iterator<Item = Result<Li
 }
 
 /// The copies that are listed under exactly this path.
-pub fn at(volume: &impl Volume, path: &[u8]) -> Result<Vec<Listed>> {
+pub(crate) fn at(volume: &impl Volume, path: &[u8]) -> Result<Vec<Listed>> {
     scan(volume, [COPIES, path, b"\0"].concat()).collect()
 }
 
 /// The copies that are listed at or below the path, including unfinished uploads.
-pub fn within(volume: &impl Volume, path: &[u8]) -> impl Iterator<Item = Result<Listed>> {
+pub(crate) fn within(volume: &impl Volume, path: &[u8]) -> impl Iterator<Item = Result<Listed>> {
     let endings: &[&[u8]] = if path.is_empty() { &[b""] } else { &[b"\0", b"/"] };
     endings
         .iter()
@@ -141,7 +141,7 @@ pub(crate) fn after(volume: &impl Volume, key: Bytes) -> impl Iterator<Item = Re
 ///
 /// `seal` is `None` if no file has the path, and `Some(None)` if the file has no seal (content hash). If there is a
 /// file, the contents that a user has replaced are shown only with `earlier`.
-pub fn shown(
+pub(crate) fn shown(
     mut copies: Vec<Listed>,
     seal: Option<Option<Hash>>,
     archive: Option<&KnownArchive>,
@@ -161,7 +161,7 @@ pub fn shown(
 }
 
 /// Returns the copies of the file's current and earlier contents.
-pub fn owned(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
+pub(crate) fn owned(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
     let mut copies = Vec::new();
     // A file that a restore has set aside counts as deleted. It owns no copies, so that they stay listed under the
     // original path, which is the one that a purge will name.
@@ -201,7 +201,7 @@ fn inherited(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
 
 /// Applies the pending renames of directories, which `moves` describes. The caller must make sure that no step of a
 /// purge runs meanwhile.
-pub fn follow_directories(volume: &impl Volume) -> Result<()> {
+pub(crate) fn follow_directories(volume: &impl Volume) -> Result<()> {
     #[cfg(test)]
     if crate::model::Mutation::IgnoreRenamedDirectories.is_on() {
         return Ok(());
@@ -256,7 +256,7 @@ fn move_copies(volume: &impl Volume, rename: &DirectoryMove) -> Result<()> {
 /// Lists the file's copies under its current path, and returns them. The objects in the archive keep their names.
 ///
 /// A restored file, which owns no copies yet, takes over those of the recording from which it was restored.
-pub fn follow(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
+pub(crate) fn follow(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
     // Apply pending renames of directories first. They must not affect copies that get their paths after them.
     follow_directories(volume)?;
     let _editing = volume.edit();

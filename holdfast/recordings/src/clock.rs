@@ -22,13 +22,13 @@ const SAVE_EVERY_MS_MAX: u64 = 60_000;
 const FUTURE_MS: u64 = 24 * 3_600_000;
 
 /// Returns true if a date is so far ahead that it is worth reporting.
-pub fn is_in_future(unix_ms: u64, now_unix_ms: u64) -> bool {
+pub(crate) fn is_in_future(unix_ms: u64, now_unix_ms: u64) -> bool {
     unix_ms > now_unix_ms + FUTURE_MS
 }
 
 /// Maintains the replicated history of the wall clock during one period as the active node.
 #[derive(Clone, Default)]
-pub struct Clock {
+pub(crate) struct Clock {
     history: ClockHistory,
     /// The monotonic time of the last observation.
     observed_ms: Option<u64>,
@@ -39,7 +39,7 @@ pub struct Clock {
 impl Clock {
     /// Counts the time since the last call. It saves the history after a step of the wall clock, and often enough that
     /// a failover loses at most a tenth of `period_ms` of the count.
-    pub fn tick(&mut self, volume: &impl Volume, boottime_ms: u64, period_ms: u64) -> Result<()> {
+    pub(crate) fn tick(&mut self, volume: &impl Volume, boottime_ms: u64, period_ms: u64) -> Result<()> {
         if self.observed_ms.is_none() {
             let stored = ClockHistory::decode(volume.get(&HISTORY)?.unwrap_or_default());
             self.history = stored.map_err(|_| Error::Corrupt("the history of the clock"))?;
@@ -78,7 +78,7 @@ impl Clock {
 
     /// Returns the earliest date that the wall clock has shown in the last `period_ms`. Any earlier date is really
     /// older than the period. The result is 0 before the first tick.
-    pub fn horizon_unix_ms(&self, period_ms: u64) -> u64 {
+    pub(crate) fn horizon_unix_ms(&self, period_ms: u64) -> u64 {
         let ClockHistory { counted_ms, spans } = &self.history;
         let begin_ms = counted_ms - period_ms.cast_signed();
         let first = spans.iter().rposition(|span| span.from_ms < begin_ms).unwrap_or(0);

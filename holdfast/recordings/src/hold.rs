@@ -16,7 +16,7 @@ use crate::{Change, Error, RecordingId, Result, Volume};
 const SEPARATOR: &str = "; ";
 
 /// Returns the operator's text as one reason.
-pub fn as_reason(text: &str) -> String {
+pub(crate) fn as_reason(text: &str) -> String {
     text.trim().replace(SEPARATOR, ", ")
 }
 
@@ -96,6 +96,6 @@ pub(crate) fn is_on(copy: &ArchivedCopy) -> bool {
 }
 
 /// Returns true if the recording has the mark of a legal hold.
-pub fn is_held(volume: &impl Volume, id: RecordingId) -> Result<bool> {
+pub(crate) fn is_held(volume: &impl Volume, id: RecordingId) -> Result<bool> {
     Ok(are_holds_honored() && volume.get(&key(id))?.is_some())
 }

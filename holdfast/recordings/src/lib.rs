@@ -38,40 +38,41 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
 
-pub mod archive;
-pub mod archiver;
+mod archive;
+mod archiver;
 mod audit;
-pub mod backlog;
+mod backlog;
 pub mod carried;
-pub mod catalog;
-pub mod clock;
+mod catalog;
+mod clock;
 pub mod commands;
 pub mod deletions;
 mod error;
-pub mod hold;
+mod hold;
 mod index;
 #[cfg(test)]
 mod model;
-pub mod moves;
+mod moves;
 mod names;
 mod owner;
-pub mod policy;
-pub mod prompts;
-pub mod purge;
+mod policy;
+mod prompts;
+mod purge;
 mod reindex;
-pub mod retention;
+mod retention;
 mod rules;
 pub mod service;
-pub mod session;
+mod session;
 mod sharing;
 pub mod store;
 mod upload;
 mod volume;
-pub mod watch;
+mod watch;
 mod work;
 
 pub use error::{Error, Result};
-pub use names::{hex, is_within};
+pub use names::hex;
+pub(crate) use names::is_within;
 pub use rules::DeletionRules;
 pub use store::Store;
 pub use volume::{Change, File, RecordingId, Version, Volume};

@@ -15,13 +15,13 @@ use prost::Message as _;
 use crate::{Error, Result, Volume};
 
 /// Returns the new path of `path`, or `None` if it is not below the renamed directory.
-pub fn destination(rename: &DirectoryMove, path: &[u8]) -> Option<Bytes> {
+pub(crate) fn destination(rename: &DirectoryMove, path: &[u8]) -> Option<Bytes> {
     let rest = path.strip_prefix(&rename.from[..])?;
     rest.starts_with(b"/").then(|| [&rename.to, rest].concat().into())
 }
 
 /// The moves that have not been applied, oldest first, with their keys.
-pub fn pending(volume: &impl Volume) -> Result<Vec<(Bytes, DirectoryMove)>> {
+pub(crate) fn pending(volume: &impl Volume) -> Result<Vec<(Bytes, DirectoryMove)>> {
     let decode = |(key, value): (Bytes, Bytes)| {
         let rename = DirectoryMove::decode(value).map_err(|_| Error::Corrupt("the record of a renamed directory"))?;
         Ok((key, rename))

@@ -21,7 +21,7 @@ pub fn hex(hash: &Hash) -> String {
 }
 
 /// True if the path is the selected one or lies below it. The empty path selects everything.
-pub fn is_within(path: &[u8], selected: &[u8]) -> bool {
+pub(crate) fn is_within(path: &[u8], selected: &[u8]) -> bool {
     let rest = path.strip_prefix(selected);
     selected.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest[0] == b'/')
 }

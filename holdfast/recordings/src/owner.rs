@@ -125,12 +125,12 @@ impl Archive {
 
     /// Fails unless the store still is this archive, and this cluster is its owner. Callers do this before they change
     /// the archive, or delete a local file because of it.
-    pub async fn confirm_owner(&self, volume: &impl Volume) -> Result<()> {
+    pub(crate) async fn confirm_owner(&self, volume: &impl Volume) -> Result<()> {
         self.own_generation(volume).await.map(drop)
     }
 
     /// Like `confirm_owner`, for a caller that has something to do as a guest too.
-    pub async fn is_owned(&self, volume: &impl Volume) -> Result<bool> {
+    pub(crate) async fn is_owned(&self, volume: &impl Volume) -> Result<bool> {
         match self.confirm_owner(volume).await {
             Err(Error::NotOwner(_)) => Ok(false),
             outcome => outcome.map(|()| true),
@@ -201,7 +201,7 @@ impl Archive {
     ///
     /// The former owner is stopped first. This cluster then learns what that owner has done since the last reindex, and
     /// only then records that it is the owner. After an interruption, neither of them changes the archive.
-    pub async fn take_over(&self, volume: &impl Volume, pause: &impl AsyncFn()) -> Result<()> {
+    pub(crate) async fn take_over(&self, volume: &impl Volume, pause: &impl AsyncFn()) -> Result<()> {
         if self.is_owned(volume).await? {
             return Ok(());
         }

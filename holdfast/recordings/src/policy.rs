@@ -31,7 +31,7 @@ pub(crate) const PLAUSIBLE_FROM_MS: u64 = 1_767_225_600_000;
 
 /// Whether recordings may expire now, and why not otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Permit {
+pub(crate) enum Permit {
     /// `archive.keep_for` is not set.
     Off,
     /// The archive's index has not been read, and may have legal holds that the cluster does not know.
@@ -45,13 +45,13 @@ pub enum Permit {
 }
 
 /// Returns the policy that the operator has confirmed. Its `unix_ms` is the counted time when it was last saved.
-pub fn confirmed(volume: &impl Volume) -> Result<Option<ExpiryPolicy>> {
+pub(crate) fn confirmed(volume: &impl Volume) -> Result<Option<ExpiryPolicy>> {
     let decode = |value| ExpiryPolicy::decode(value).map_err(|_| Error::Corrupt("the record of the retention period"));
     volume.get(&POLICY)?.map(decode).transpose()
 }
 
 /// Returns the policy that the settings ask for, with the time of the wall clock.
-pub fn wanted(volume: &impl Volume, settings: &Settings) -> Result<Option<ExpiryPolicy>> {
+pub(crate) fn wanted(volume: &impl Volume, settings: &Settings) -> Result<Option<ExpiryPolicy>> {
     let archive = archive::known_at(volume, &crate::store::address(settings))?
         .unwrap_or_default()
         .id;
@@ -65,7 +65,7 @@ pub fn wanted(volume: &impl Volume, settings: &Settings) -> Result<Option<Expiry
 }
 
 /// Returns true if `wanted` deletes nothing that `confirmed` would keep.
-pub fn covers(confirmed: &ExpiryPolicy, wanted: &ExpiryPolicy) -> bool {
+pub(crate) fn covers(confirmed: &ExpiryPolicy, wanted: &ExpiryPolicy) -> bool {
     #[cfg(test)]
     if crate::model::Mutation::TrustTheFile.is_on() {
         return true;
@@ -77,17 +77,17 @@ pub fn covers(confirmed: &ExpiryPolicy, wanted: &ExpiryPolicy) -> bool {
 }
 
 /// Returns by how much the wall clock is ahead of the counted time, if they are too far apart.
-pub fn clock_jump(confirmed: &ExpiryPolicy, unix_ms: u64) -> Option<i64> {
+pub(crate) fn clock_jump(confirmed: &ExpiryPolicy, unix_ms: u64) -> Option<i64> {
     (unix_ms.abs_diff(confirmed.unix_ms) > TOLERANCE_MS).then(|| unix_ms.wrapping_sub(confirmed.unix_ms).cast_signed())
 }
 
 /// Returns true if the wanted policy's archive is the current one, and its index has been read.
-pub fn is_indexed(volume: &impl Volume, wanted: &ExpiryPolicy) -> Result<bool> {
+pub(crate) fn is_indexed(volume: &impl Volume, wanted: &ExpiryPolicy) -> Result<bool> {
     Ok(archive::current(volume)?.is_some_and(|current| current.is_indexed && current.id == wanted.archive))
 }
 
 /// Records the policy that the operator has been shown, together with its time.
-pub fn confirm(volume: &impl Volume, shown: &ExpiryPolicy) -> Result<()> {
+pub(crate) fn confirm(volume: &impl Volume, shown: &ExpiryPolicy) -> Result<()> {
     let editing = volume.edit();
     volume.commit(None, vec![put(POLICY, shown), (HOLDS_LOST, None)])?;
     drop(editing);
@@ -101,19 +101,19 @@ pub(crate) fn withdrawal() -> Change {
 
 /// Withdraws the confirmation, because a restore could not bring back the legal holds. Nothing expires until the
 /// operator confirms again.
-pub fn note_lost_holds(volume: &impl Volume) -> Result<()> {
+pub(crate) fn note_lost_holds(volume: &impl Volume) -> Result<()> {
     let _editing = volume.edit();
     volume.commit(None, vec![withdrawal(), (HOLDS_LOST, Some(Bytes::new()))])
 }
 
 /// Returns true from `note_lost_holds` until the next confirmation.
-pub fn may_lack_holds(volume: &impl Volume) -> Result<bool> {
+pub(crate) fn may_lack_holds(volume: &impl Volume) -> Result<bool> {
     Ok(volume.get(&HOLDS_LOST)?.is_some())
 }
 
 /// Advances the counted time during one period as the active node.
 #[derive(Default)]
-pub struct Timekeeper {
+pub(crate) struct Timekeeper {
     /// The counted time in the stored policy, and the monotonic time at which this node first saw or wrote it.
     anchor: Option<(u64, u64)>,
 }
@@ -123,7 +123,12 @@ impl Timekeeper {
     ///
     /// A wanted policy that deletes less, such as one with a longer period, replaces the confirmed one. Going back then
     /// needs a new confirmation, as does setting `archive.keep_for` again after it was removed.
-    pub fn permit(&mut self, volume: &impl Volume, wanted: Option<&ExpiryPolicy>, boottime_ms: u64) -> Result<Permit> {
+    pub(crate) fn permit(
+        &mut self,
+        volume: &impl Volume,
+        wanted: Option<&ExpiryPolicy>,
+        boottime_ms: u64,
+    ) -> Result<Permit> {
         let _editing = volume.edit();
         let (stored, wanted) = match (confirmed(volume)?, wanted) {
             (None, None) => return Ok(Permit::Off),
@@ -184,7 +189,7 @@ pub(crate) fn upload_time(volume: &impl Volume) -> Result<u64> {
 
 /// Returns the time from which a copy's retention counts. Earlier releases recorded only the last upload, which then
 /// stands in for the first.
-pub fn first_upload(copy: &ArchivedCopy) -> Option<u64> {
+pub(crate) fn first_upload(copy: &ArchivedCopy) -> Option<u64> {
     [copy.first_upload_unix_ms, copy.verified_unix_ms]
         .into_iter()
         .find(|time| *time > 0)
@@ -192,7 +197,7 @@ pub fn first_upload(copy: &ArchivedCopy) -> Option<u64> {
 
 /// What the expiry does with one archived copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub(crate) enum Fate {
     /// The copy has expired.
     Due,
     /// The copy's period has not passed yet.
@@ -206,14 +211,14 @@ pub enum Fate {
 }
 
 /// Decides which copies have expired at one moment.
-pub struct Deadline {
+pub(crate) struct Deadline {
     prompts: Prompts,
     period_ms: u64,
     until_unix_ms: u64,
 }
 
 impl Deadline {
-    pub fn new(policy: &ExpiryPolicy, until_unix_ms: u64) -> Self {
+    pub(crate) fn new(policy: &ExpiryPolicy, until_unix_ms: u64) -> Self {
         let include = policy
             .include
             .iter()
@@ -231,7 +236,7 @@ impl Deadline {
 
     /// Decides about one copy. `path` is where the recording is now. The path from which it was uploaded counts too, so
     /// that a prompt stays protected when its directory is moved aside.
-    pub fn fate(&self, listed: &Listed, path: &[u8]) -> Fate {
+    pub(crate) fn fate(&self, listed: &Listed, path: &[u8]) -> Fate {
         let original = names::path_of(&listed.copy.object, &listed.hash);
         let plausible = PLAUSIBLE_FROM_MS..self.until_unix_ms + self.period_ms + 2 * TOLERANCE_MS;
         match first_upload(&listed.copy).filter(|time| plausible.contains(time)) {
@@ -249,7 +254,7 @@ impl Deadline {
 }
 
 /// Begins the retention period of a misdated copy now. The next audit writes the date to the archive's index.
-pub fn redate(volume: &impl Volume, listed: &mut Listed) -> Result<()> {
+pub(crate) fn redate(volume: &impl Volume, listed: &mut Listed) -> Result<()> {
     let time = upload_time(volume)?;
     catalog::update(volume, listed, |copy| {
         (copy.first_upload_unix_ms, copy.indexed_path) = (time, Bytes::new());

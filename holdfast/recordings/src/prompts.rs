@@ -6,7 +6,7 @@ use holdfast_config::recordings::Archive as Settings;
 
 use crate::is_within;
 
-pub struct Prompts {
+pub(crate) struct Prompts {
     /// The *mixed* directories, in which the PBX keeps other files among its recordings.
     pub(crate) mixed: Vec<String>,
     /// The patterns of `archive.delete_include`, which name the recordings in mixed directories.
@@ -15,7 +15,7 @@ pub struct Prompts {
 
 impl Prompts {
     /// Some directories are mixed even if no archive is configured.
-    pub fn new(settings: Option<&Settings>) -> Self {
+    pub(crate) fn new(settings: Option<&Settings>) -> Self {
         match settings {
             Some(settings) => Self {
                 mixed: settings.mixed_directories(),
@@ -29,7 +29,7 @@ impl Prompts {
     }
 
     /// Returns true if the path is in a mixed directory, and no pattern includes it.
-    pub fn may_include(&self, path: &[u8]) -> bool {
+    pub(crate) fn may_include(&self, path: &[u8]) -> bool {
         #[cfg(test)]
         if crate::model::Mutation::DeletePrompts.is_on() {
             return false;

@@ -100,7 +100,7 @@ impl Archive {
     /// Runs a reindex. Returns the number of added copies, and some of the objects that could not be read.
     ///
     /// `pause` is awaited often, so that other work on the same thread can go on.
-    pub async fn read_index(
+    pub(crate) async fn read_index(
         &self,
         volume: &impl Volume,
         pause: &impl AsyncFn(),

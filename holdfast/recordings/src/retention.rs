@@ -11,14 +11,14 @@ use crate::prompts::Prompts;
 use crate::{Error, File, Result, Volume, moves};
 
 /// Which local files may be deleted, and when.
-pub struct Retention {
+pub(crate) struct Retention {
     pub(crate) period_ms: u64,
     pub(crate) prompts: Prompts,
 }
 
 /// What `Archive::expire` has done with a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expiry {
+pub(crate) enum Expiry {
     Deleted,
     Stays,
     /// The file is in a mixed directory, and no pattern includes it.
@@ -31,7 +31,7 @@ pub enum Expiry {
 
 impl Retention {
     /// Returns `None` if the settings delete nothing.
-    pub fn new(settings: &Settings) -> Option<Self> {
+    pub(crate) fn new(settings: &Settings) -> Option<Self> {
         Some(Self {
             period_ms: settings.delete_after?.as_millis() as u64,
             prompts: Prompts::new(Some(settings)),
@@ -39,18 +39,18 @@ impl Retention {
     }
 
     /// Returns true if the file may be a prompt, and is therefore never deleted.
-    pub fn protects(&self, path: &[u8]) -> bool {
+    pub(crate) fn protects(&self, path: &[u8]) -> bool {
         self.prompts.may_include(path)
     }
 
     /// True if the file is deleted once its time has come. A file with several names stays, because `restore` could
     /// bring back only one.
-    pub fn covers(&self, file: &File) -> bool {
+    pub(crate) fn covers(&self, file: &File) -> bool {
         file.is_recording && file.links == 1 && !self.protects(&file.path)
     }
 
     /// True if the file may be deleted as soon as this copy has been verified again.
-    pub fn is_due(&self, volume: &impl Volume, file: &File, listed: &Listed) -> Result<bool> {
+    pub(crate) fn is_due(&self, volume: &impl Volume, file: &File, listed: &Listed) -> Result<bool> {
         let since_ms = catalog::record(volume, file.ino)?
             .opened_unix_ms
             .max(listed.copy.verified_unix_ms);
@@ -65,7 +65,7 @@ impl Retention {
 
 /// Records that programs have just opened or closed these files, which restarts their periods. The caller holds
 /// `Volume::edit`.
-pub fn note_use(volume: &impl Volume, inos: impl Iterator<Item = u64>) -> Result<()> {
+pub(crate) fn note_use(volume: &impl Volume, inos: impl Iterator<Item = u64>) -> Result<()> {
     let mut changes = Vec::new();
     for ino in inos {
         let mut record = catalog::record(volume, ino)?;
@@ -85,7 +85,7 @@ impl Archive {
     ///
     /// `outlasts_node` says whether the copy would outlast this node. It returns false while that is not known, and
     /// `Error::NotShared` if the copy would not.
-    pub async fn expire(
+    pub(crate) async fn expire(
         &self,
         volume: &impl Volume,
         retention: &Retention,

@@ -82,7 +82,7 @@ impl DeletionRules {
     }
 
     /// Names the configuration keys with which `wanted` deletes more than these rules, if there are any.
-    pub fn exceeded_by(&self, wanted: &Self) -> Option<String> {
+    pub(crate) fn exceeded_by(&self, wanted: &Self) -> Option<String> {
         let common = self.common(wanted);
         let keys = [
             ("recordings.keep_s", common.keep_s != wanted.keep_s),

@@ -8,8 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::catalog::Listed;
-use crate::{Error, store};
+use holdfast_cluster::node::peers::{PeerError, Peers};
 use holdfast_config::recordings::{Archive as Settings, Location};
 use holdfast_proto::recordings::retention_client::RetentionClient;
 use holdfast_proto::recordings::{FindCopyRequest, FoundCopy};
@@ -18,7 +17,8 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use holdfast_cluster::node::peers::{PeerError, Peers};
+use crate::catalog::Listed;
+use crate::{Error, store};
 
 const SHARE_ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 const PEER_ANSWERS_WITHIN: Duration = Duration::from_secs(15);
@@ -82,7 +82,7 @@ fn judge(own: &FoundCopy, answers: &[(String, FoundCopy)]) -> Result<bool, Error
 }
 
 /// Asks the peers on behalf of the archiver, which has a thread of its own.
-pub struct Sharing {
+pub(crate) struct Sharing {
     pub peers: Arc<Peers>,
     /// The runtime to which the channels to the peers belong.
     pub control: Handle,
@@ -90,7 +90,7 @@ pub struct Sharing {
 
 impl Sharing {
     /// Returns true if the copy would outlast this node, false while that is not known, and an error if it would not.
-    pub async fn outlasts_node(&self, settings: &Settings, listed: &Listed) -> Result<bool, Error> {
+    pub(crate) async fn outlasts_node(&self, settings: &Settings, listed: &Listed) -> Result<bool, Error> {
         if directory(Some(settings)).is_none() {
             return Ok(true);
         }

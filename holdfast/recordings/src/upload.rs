@@ -29,7 +29,7 @@ impl Archive {
     ///
     /// `details` has the recording's duration and the failover that interrupted it, if any. `pace` limits the rate: it
     /// is awaited with the length of each piece before that is read.
-    pub async fn upload(
+    pub(crate) async fn upload(
         &self,
         volume: &impl Volume,
         file: &File,

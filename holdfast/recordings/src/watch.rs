@@ -5,25 +5,26 @@
 //! past it. The scan and the watch together have every record, so neither a purge nor a reindex has to stop the
 //! uploads.
 
-use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
+
+use holdfast_storage::meta::recordings::COPIES;
+use parking_lot::Mutex;
 
 use crate::Change;
 use crate::catalog::Listed;
-use holdfast_storage::meta::recordings::COPIES;
 
 type Written = Mutex<Vec<Listed>>;
 
 /// All watches of one volume.
 #[derive(Default)]
-pub struct Watchers(Mutex<Vec<Weak<Written>>>);
+pub(crate) struct Watchers(Mutex<Vec<Weak<Written>>>);
 
 /// Collects the copies that are written, until it is dropped.
 #[derive(Default)]
 pub struct Watch(Arc<Written>);
 
 impl Watchers {
-    pub fn watch(&self) -> Watch {
+    pub(crate) fn watch(&self) -> Watch {
         let watch = Watch::default();
         self.0.lock().push(Arc::downgrade(&watch.0));
         watch
@@ -31,7 +32,7 @@ impl Watchers {
 
     /// Passes the copies among `changes` to all watches. Call this after each commit, even a failed one, and before any
     /// lock on the catalog is released.
-    pub fn note(&self, changes: &[Change]) {
+    pub(crate) fn note(&self, changes: &[Change]) {
         self.0.lock().retain(|watch| {
             let Some(written) = watch.upgrade() else { return false };
             let copies = changes.iter().filter(|(key, _)| key.starts_with(COPIES));

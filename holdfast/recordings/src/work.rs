@@ -20,7 +20,7 @@ pub(crate) const MISSING_MAX: usize = 100_000;
 /// The pending work on recordings, and the locks that order it. It is kept only in memory, and a scan of the file
 /// system rebuilds it.
 #[derive(Default)]
-pub struct Work {
+pub(crate) struct Work {
     /// A purge or a legal hold takes this lock exclusively while it changes one recording. Uploads, audits and the
     /// deletion of local files take it in shared mode.
     pub catalog: tokio::sync::RwLock<()>,
@@ -42,7 +42,7 @@ pub struct Work {
 
 /// The counts and failures that the status shows, apart from those that `Backlog` keeps.
 #[derive(Clone, Default)]
-pub struct Report {
+pub(crate) struct Report {
     pub kept_versions: u64,
     pub kept_bytes: u64,
     /// For how long the oldest file in the backlog has waited.

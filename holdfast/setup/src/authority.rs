@@ -1,15 +1,16 @@
 //! The cluster's CA, and the certificates that it signs.
 
-use crate::paths::file_error;
+use std::net::IpAddr;
+use std::path::Path;
+
+use holdfast_cluster::error::{Error, Result};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PublicKeyData, SanType,
 };
-use std::net::IpAddr;
-use std::path::Path;
 use time::{Duration, OffsetDateTime};
 
-use holdfast_cluster::error::{Error, Result};
+use crate::paths::file_error;
 
 /// A certificate is valid from 1970, for clocks that are behind, until this many days after its creation.
 const VALID_DAYS: i64 = 20 * 365;
@@ -93,7 +94,7 @@ impl Authority {
 
     /// Returns the credentials of a join token. They are valid for a day longer than the token, so that a node can
     /// still tell the caller that the token has expired.
-    pub fn certify_token(&self, name: &str, lifetime: std::time::Duration) -> Result<Pair> {
+    pub(crate) fn certify_token(&self, name: &str, lifetime: std::time::Duration) -> Result<Pair> {
         let lifetime = Duration::try_from(lifetime).unwrap_or(Duration::MAX);
         self.certify_for(name, &[], lifetime.min(Duration::days(VALID_DAYS)) + Duration::DAY)
     }
@@ -139,7 +140,7 @@ impl Authority {
 }
 
 /// Returns the addresses at which a node's web server can be reached: its own and the VIPs.
-pub fn addresses_of(config: &holdfast_config::Config, node: &str) -> Vec<IpAddr> {
+pub(crate) fn addresses_of(config: &holdfast_config::Config, node: &str) -> Vec<IpAddr> {
     let own = config
         .cluster
         .nodes

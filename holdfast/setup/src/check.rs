@@ -13,10 +13,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use holdfast_cluster::Observer;
 use holdfast_cluster::server::paths;
 use holdfast_health::status::words::{bytes, count};
 use holdfast_storage::apply::Applier;
-use holdfast_storage::data;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::disk::{Disk, OpenHow};
 use holdfast_storage::error::StoreError;
@@ -25,14 +25,13 @@ use holdfast_storage::integrity::verify::{self, Report};
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::meta::{Meta, digest, key};
 use holdfast_storage::open::{self, Opened};
-use holdfast_storage::read_only;
 use holdfast_storage::store::checkpoint;
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{BLOCK, Ino, LogIndex};
+use holdfast_storage::{data, read_only};
 use holdfast_system::escape;
 
 use crate::export::stopped_store::{files_changed_after, lock, redo};
-use holdfast_cluster::Observer;
 
 /// The directory in the store into which a repair moves the data files that belong to no inode.
 const ASIDE: &str = "set-aside";

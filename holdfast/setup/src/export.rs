@@ -16,6 +16,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
+use holdfast_cluster::Observer as _;
+use holdfast_cluster::terminal::output::{Terminal, print};
 use holdfast_health::status::words::count;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::{StoreError, chain};
@@ -27,11 +29,9 @@ use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{Ino, LogIndex};
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
-use stopped_store::{ReadOnlyDisk, ReadOnlyMeta, ReadOnlyStore, files_changed_after, lock, redo};
 
 use crate::kept;
-use holdfast_cluster::Observer as _;
-use holdfast_cluster::terminal::output::{Terminal, print};
+use stopped_store::{ReadOnlyDisk, ReadOnlyMeta, ReadOnlyStore, files_changed_after, lock, redo};
 
 /// Exports the store into the new or empty directory `out`, and prints a summary. It fails if anything could not be
 /// exported.

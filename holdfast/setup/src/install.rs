@@ -5,9 +5,10 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
-use crate::server::preflight::network::connect;
-use crate::server::{firewall, prerequisites, survey};
 use anyhow::{Result, anyhow, ensure};
+use holdfast_cluster::client::block_on;
+use holdfast_cluster::client::nodes::Nodes;
+use holdfast_cluster::client::outcome::Show;
 use holdfast_cluster::server::{files, run};
 use holdfast_config::preflight::files::find_program;
 use holdfast_config::{Config, Store, defaults};
@@ -15,18 +16,17 @@ use holdfast_proto::control::SharedFile;
 use holdfast_system::{escape, systemctl};
 
 use crate::doctor::{self, Status};
-use holdfast_cluster::client::block_on;
-use holdfast_cluster::client::nodes::Nodes;
-use holdfast_cluster::client::outcome::Show;
+use crate::server::preflight::network::connect;
+use crate::server::{firewall, prerequisites, survey};
 
-pub const CONFIG: &str = "holdfast.toml";
+pub(crate) const CONFIG: &str = "holdfast.toml";
 
 /// Creates the directory, and keeps a second `setup` or `join` out of it until the result is dropped.
 #[expect(
     clippy::disallowed_methods,
     reason = "it is in the configuration or the installation"
 )]
-pub fn lock(into: &Path) -> Result<std::fs::File> {
+pub(crate) fn lock(into: &Path) -> Result<std::fs::File> {
     let name = escape::path(into);
     let directory = std::fs::create_dir_all(into).and_then(|()| std::fs::File::open(into));
     let directory = directory.map_err(|error| anyhow!("opening {name}: {error}"))?;
@@ -39,7 +39,7 @@ pub fn lock(into: &Path) -> Result<std::fs::File> {
 }
 
 /// Fails if the directory already has a node's configuration or credentials.
-pub fn refuse_existing(into: &Path) -> Result<()> {
+pub(crate) fn refuse_existing(into: &Path) -> Result<()> {
     for path in [CONFIG, "ca.pem", "node.pem", "node.key"].map(|name| into.join(name)) {
         ensure!(
             !path.exists(),
@@ -53,7 +53,7 @@ pub fn refuse_existing(into: &Path) -> Result<()> {
 
 /// Writes the files into the directory, and returns the loaded configuration. If that is not valid or `check` fails, it
 /// removes the files that it has written.
-pub fn write(into: &Path, all: &[SharedFile], check: impl FnOnce(&Config) -> Result<()>) -> Result<Config> {
+pub(crate) fn write(into: &Path, all: &[SharedFile], check: impl FnOnce(&Config) -> Result<()>) -> Result<Config> {
     let written = files::install(into, all)?;
     let load = || {
         let config = holdfast_config::load(&into.join(CONFIG))?;
@@ -63,7 +63,7 @@ pub fn write(into: &Path, all: &[SharedFile], check: impl FnOnce(&Config) -> Res
 }
 
 /// Shows the doctor's warnings, and fails with its findings if the machine cannot be a node.
-pub fn check_machine(config: &Config, say: Show<'_>) -> Result<()> {
+pub(crate) fn check_machine(config: &Config, say: Show<'_>) -> Result<()> {
     let report = doctor::examine_machine(&block_on(doctor::Node::find(None, Some(config.file.clone())))?, None);
     let problems = report.problems();
     ensure!(
@@ -75,7 +75,7 @@ pub fn check_machine(config: &Config, say: Show<'_>) -> Result<()> {
 }
 
 /// Offers to open Holdfast's ports if the firewall lacks the rules. Returns true if it has added them.
-pub fn offer_ports(config: &Config, confirm: impl FnOnce(&str) -> Result<bool>, say: Show<'_>) -> Result<bool> {
+pub(crate) fn offer_ports(config: &Config, confirm: impl FnOnce(&str) -> Result<bool>, say: Show<'_>) -> Result<bool> {
     crate::profile::Profile::firewall_advice(config)
         .iter()
         .try_for_each(|line| say(line))?;
@@ -105,7 +105,7 @@ const PROVISION_PAUSE: std::time::Duration = std::time::Duration::from_secs(3);
 ///
 /// If this server `is_new`, its own files are replaced. It then also retries for longer, until the active node's
 /// firewall admits its address.
-pub fn provision(config: &Config, is_new: bool) -> Vec<String> {
+pub(crate) fn provision(config: &Config, is_new: bool) -> Vec<String> {
     let nodes = Nodes(config);
     let mut outcome = Ok(Vec::new());
     // The two peers are asked in turn which node is active. Without any unit there is nothing to fetch.
@@ -135,7 +135,7 @@ pub fn provision(config: &Config, is_new: bool) -> Vec<String> {
 
 /// Enables and starts the services. With `by_hand`, or if systemd would not use this configuration, it tells the
 /// operator what to run instead.
-pub fn start(config: &Config, with_backups: bool, by_hand: bool, say: Show<'_>) -> Result<()> {
+pub(crate) fn start(config: &Config, with_backups: bool, by_hand: bool, say: Show<'_>) -> Result<()> {
     let starts =
         !by_hand && config.file == Path::new(defaults::CONFIG_FILE) && Path::new("/run/systemd/system").exists();
     // The agent is about to take the VIP over, so a reload of the network costs nothing more.
@@ -168,7 +168,7 @@ pub fn start(config: &Config, with_backups: bool, by_hand: bool, say: Show<'_>) 
 }
 
 /// Returns true if a host has this address, which shows in a connection to it being accepted or refused.
-pub fn answers(address: IpAddr) -> Result<bool> {
+pub(crate) fn answers(address: IpAddr) -> Result<bool> {
     let to = SocketAddr::new(address, crate::enrolment::PORT);
     let connected = block_on(async { anyhow::Ok(connect(any_address(address), to).await) })?;
     Ok(connected
@@ -177,7 +177,7 @@ pub fn answers(address: IpAddr) -> Result<bool> {
 }
 
 /// Returns the unspecified address of the same IP version.
-pub fn any_address(like: IpAddr) -> IpAddr {
+pub(crate) fn any_address(like: IpAddr) -> IpAddr {
     if like.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
     } else {
@@ -187,7 +187,7 @@ pub fn any_address(like: IpAddr) -> IpAddr {
 
 /// Returns true if a host already has the address, so that the cluster would take it from that host. This also looks at
 /// the ARP table, because a host behind a firewall still answers ARP.
-pub fn is_in_use(vip: IpAddr) -> Result<bool> {
+pub(crate) fn is_in_use(vip: IpAddr) -> Result<bool> {
     // The kernel may remember a holder that has died, so its entry is flushed first. Without `ip`, that entry counts
     // until it expires.
     let _ = run(&["ip", "neighbour", "flush", "to", &vip.to_string()]);

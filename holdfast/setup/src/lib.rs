@@ -3,21 +3,21 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
 
-pub mod authority;
+mod authority;
 pub mod check;
 pub mod commands;
 pub mod directory_lock;
-pub mod doctor;
+mod doctor;
 pub mod enrolment;
 pub mod export;
 pub mod import;
-pub mod install;
-pub mod kept;
-pub mod migrate;
+mod install;
+mod kept;
+mod migrate;
 mod paths;
 pub mod procedures;
-pub mod profile;
+mod profile;
 pub mod recover;
 pub mod server;
-pub mod timers;
-pub mod unit_check;
+mod timers;
+mod unit_check;

@@ -8,7 +8,7 @@ use holdfast_system::{Limit, Program};
 use crate::profile::Profile;
 
 /// Returns true on a virtual machine, and false in a container, whose host may be either.
-pub fn is_virtual_machine() -> bool {
+pub(crate) fn is_virtual_machine() -> bool {
     let detects = |kind: &str| {
         let mut program = Program::new("systemd-detect-virt", Limit::Total(Duration::from_secs(5)));
         program.args(["--quiet", kind]).output().is_ok()
@@ -18,14 +18,14 @@ pub fn is_virtual_machine() -> bool {
 
 /// Returns true if the calls of this PBX survive a failover. `profile` is the one that the units come from, if that is
 /// known.
-pub fn restores_calls(units: &[Unit], profile: Option<&Profile>) -> bool {
+pub(crate) fn restores_calls(units: &[Unit], profile: Option<&Profile>) -> bool {
     units.iter().any(|unit| unit.restores_calls)
         || profile.is_some_and(Profile::restores_calls)
         || Profile::of_units(units).is_some_and(|profile| profile.restores_calls())
 }
 
 /// Returns the election timeout that suits such a machine and such a PBX.
-pub fn suitable(is_virtual: bool, restores_calls: bool) -> Duration {
+pub(crate) fn suitable(is_virtual: bool, restores_calls: bool) -> Duration {
     match (is_virtual, restores_calls) {
         (false, _) => Timers::default().election_timeout(),
         (true, true) => Timers::FOR_RESTORED_CALLS,
@@ -35,7 +35,7 @@ pub fn suitable(is_virtual: bool, restores_calls: bool) -> Duration {
 
 /// Returns other timers for a cluster that is about to get its first PBX, if those suit that PBX better. Only the
 /// choice of `holdfast setup` is corrected, and never an operator's.
-pub fn corrected(config: &Config, is_virtual: bool, restores_calls: bool) -> Option<Timers> {
+pub(crate) fn corrected(config: &Config, is_virtual: bool, restores_calls: bool) -> Option<Timers> {
     let present = config.timers.election_timeout();
     // `--virtual-machines` sets the same timeout as the detection, but also the deadline of the mount.
     let is_detected =

@@ -59,7 +59,7 @@ pub(crate) fn run(config: &Config, unit: &Unit, future_files: &[SharedFile]) -> 
 }
 
 /// Runs a critical unit's probes against the running PBX. `text` is the future configuration.
-pub fn probe(future: &Config, text: &str, future_files: &[SharedFile], unit: &Unit) -> Result<()> {
+pub(crate) fn probe(future: &Config, text: &str, future_files: &[SharedFile], unit: &Unit) -> Result<()> {
     let copy = copy_to_run(future, future_files)?;
     // vip-agent runs the probes, with a copy of the configuration that refers to the temporary files.
     let mut text = text.to_owned();

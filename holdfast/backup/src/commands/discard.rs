@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
-use crate::restore::aside;
-use crate::restore::marker::{Marker, active_here, lock};
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
+use holdfast_cluster::terminal::output::say;
+use holdfast_cluster::terminal::question;
+use holdfast_cluster::terminal::target::Target;
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_health::status::words;
 use holdfast_system::escape;
 
-use holdfast_cluster::terminal::output::say;
-use holdfast_cluster::terminal::question;
-use holdfast_cluster::terminal::target::Target;
+use crate::restore::aside;
+use crate::restore::marker::{Marker, active_here, lock};
 
 #[derive(Args)]
 pub struct Discard {

@@ -4,7 +4,12 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use holdfast_cluster::commands::screen::{Flags, Screen, config_file};
+use holdfast_cluster::procedure::Context;
 use holdfast_cluster::server::local_directories::binds;
+use holdfast_cluster::terminal::output::say;
+use holdfast_cluster::terminal::target::Target;
 use holdfast_system::escape;
 use holdfast_system::safe_path::{RootedPath, unless_missing};
 use rustix::fs::RenameFlags;
@@ -13,11 +18,6 @@ use crate::procedures::restore::download::Download;
 use crate::restic::choice::{choose, host_and_file_system};
 use crate::restore::marker::active_here;
 use crate::restore::{Rules, Selection};
-use clap::Args;
-use holdfast_cluster::commands::screen::{Flags, Screen, config_file};
-use holdfast_cluster::procedure::Context;
-use holdfast_cluster::terminal::output::say;
-use holdfast_cluster::terminal::target::Target;
 
 /// Copy one file or directory out of a backup. Calls are not affected, and nothing is overwritten
 ///

@@ -13,19 +13,19 @@ pub mod snapshot;
 
 use std::process::ExitCode;
 
-use crate::restic::choice::{describe, host_and_file_system};
-use crate::restic::{self, Listed, Repository, Upkeep, check_releasable, settings_file};
 use clap::Subcommand;
 use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
 use holdfast_cluster::error::Result;
+use holdfast_cluster::terminal::output::say;
+use holdfast_cluster::terminal::target::{Target, block_on};
 use holdfast_health::status::words;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::snapshot::backups_client::BackupsClient;
 use holdfast_proto::snapshot::record_request::Fact;
 use holdfast_proto::snapshot::{FinishedCommand, RecordRequest};
 
-use holdfast_cluster::terminal::output::say;
-use holdfast_cluster::terminal::target::{Target, block_on};
+use crate::restic::choice::{describe, host_and_file_system};
+use crate::restic::{self, Listed, Repository, Upkeep, check_releasable, settings_file};
 
 #[derive(Subcommand)]
 pub enum Backup {

@@ -1,14 +1,14 @@
 //! `holdfast backup confirm-password`: the operator shows that they have the password, which must outlive the nodes.
 
-use crate::procedures::backups::{confirm_password, password_in};
 use anyhow::{Context as _, Result, ensure};
-use holdfast_config::text;
-use holdfast_system::escape;
-
 use holdfast_cluster::commands::screen::config_file;
 use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::question;
 use holdfast_cluster::terminal::target::Target;
+use holdfast_config::text;
+use holdfast_system::escape;
+
+use crate::procedures::backups::{confirm_password, password_in};
 
 /// Asks for the password, and ends the problem `backup-password-unsaved` if it is right. Returns false without an answer.
 pub(super) fn ask(target: &Target) -> Result<bool> {

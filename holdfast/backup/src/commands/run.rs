@@ -6,15 +6,15 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::restic::{self, Failed, Job, Occasion, SNAPSHOT};
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
+use holdfast_cluster::terminal::output::{complain, say};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_proto::snapshot::record_request::Fact;
 
 use super::{record, record_command, repository, upkeep};
 use crate::commands::snapshot::{self, RUN_FAILED};
-use holdfast_cluster::terminal::output::{complain, say};
-use holdfast_cluster::terminal::target::Target;
+use crate::restic::{self, Failed, Job, Occasion, SNAPSHOT};
 
 #[derive(Args)]
 pub struct Save {

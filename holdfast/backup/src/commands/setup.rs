@@ -2,23 +2,23 @@
 
 use std::path::PathBuf;
 
+use anyhow::Result;
+use clap::Args;
+use holdfast_cluster::commands::screen::{Flags, Screen, config_file};
+use holdfast_cluster::procedure::Ended;
+use holdfast_cluster::server::SETTINGS_FILE;
+use holdfast_cluster::terminal::output::say;
+use holdfast_cluster::terminal::question;
+use holdfast_cluster::terminal::target::Target;
+use holdfast_health::status::backups::{State as _, UnsavedPassword};
+use holdfast_health::status::view::Cluster;
+use holdfast_system::escape;
+
 use crate::install::PASSWORD_FILE;
 use crate::procedures::backups::{Job, NAME, calendar, installed_interval_s};
 use crate::restic::choice::host_and_file_system;
 use crate::restic::{Origin, Repository};
 use crate::restore::{Options, WORK_DIR};
-use anyhow::Result;
-use clap::Args;
-use holdfast_cluster::procedure::Ended;
-use holdfast_cluster::server::SETTINGS_FILE;
-use holdfast_health::status::backups::{State as _, UnsavedPassword};
-use holdfast_health::status::view::Cluster;
-use holdfast_system::escape;
-
-use holdfast_cluster::commands::screen::{Flags, Screen, config_file};
-use holdfast_cluster::terminal::output::say;
-use holdfast_cluster::terminal::question;
-use holdfast_cluster::terminal::target::Target;
 
 /// The default interval between two backups.
 const EVERY_S: u64 = 15 * 60;

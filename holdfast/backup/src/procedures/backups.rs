@@ -7,15 +7,18 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::install::{PASSWORD_FILE, assignment, keep_password, restic};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use holdfast_cluster::procedure::job;
+use holdfast_cluster::client::block_on;
+use holdfast_cluster::client::nodes::Nodes;
+use holdfast_cluster::client::outcome::State;
+use holdfast_cluster::procedure::runner::{Action, Check, Procedure, Step, Superseded};
+use holdfast_cluster::procedure::session::Session;
+use holdfast_cluster::procedure::{Context, Ended, job};
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::{ANSWER_WITHIN, SETTINGS_FILE};
 use holdfast_config::{Config, text};
-use holdfast_health::status::Key;
-use holdfast_health::status::Owner;
 use holdfast_health::status::view::Cluster;
+use holdfast_health::status::{Key, Owner};
 use holdfast_proto::setup::BackupSettings;
 use holdfast_proto::setup::backup_settings::Stage;
 use holdfast_system::program::Output;
@@ -23,14 +26,9 @@ use holdfast_system::safe_path::RootedPath;
 use holdfast_system::{Limit, Program, escape};
 use serde::{Deserialize, Serialize};
 
+use crate::install::{PASSWORD_FILE, assignment, keep_password, restic};
 use crate::restic::history::note_password;
 use crate::restic::{Repository, names_repository};
-use holdfast_cluster::client::block_on;
-use holdfast_cluster::client::nodes::Nodes;
-use holdfast_cluster::client::outcome::State;
-use holdfast_cluster::procedure::runner::{Action, Check, Procedure, Step, Superseded};
-use holdfast_cluster::procedure::session::Session;
-use holdfast_cluster::procedure::{Context, Ended};
 
 pub const NAME: &str = "backup";
 const TEMPLATE: &str = include_str!("../../../../deploy/backup/backup.env");
@@ -76,7 +74,7 @@ enum Origin {
 }
 
 /// Returns the password that restic takes from these settings, whatever the operator's environment has.
-pub fn password_in(settings: &str) -> Result<String> {
+pub(crate) fn password_in(settings: &str) -> Result<String> {
     let repository = Repository::with_settings(&format!(
         "unset RESTIC_PASSWORD_COMMAND RESTIC_PASSWORD_FILE RESTIC_PASSWORD\n{settings}"
     ))?;
@@ -100,14 +98,14 @@ pub fn password_in(settings: &str) -> Result<String> {
 }
 
 /// Records that the operator has a copy of the backups' `password`, if `answer` is that password.
-pub fn confirm_password(password: &str, answer: &str, socket: &Path) -> Result<()> {
+pub(crate) fn confirm_password(password: &str, answer: &str, socket: &Path) -> Result<()> {
     ensure!(answer == password, "that is not the password of the backups");
     note_password(false, socket)
 }
 
 /// Returns the timer's systemd calendar expression for this interval, or `None` if the interval is not supported. All
 /// nodes must start the job at the same moments, so the interval must divide the hour or the day.
-pub fn calendar(every_s: u64) -> Option<String> {
+pub(crate) fn calendar(every_s: u64) -> Option<String> {
     match every_s {
         600 | 720 | 900 | 1200 | 1800 => Some(format!("*-*-* *:00/{}:00 UTC", every_s / 60)),
         86_400 => Some("*-*-* 02:30:00 UTC".to_owned()),
@@ -119,7 +117,7 @@ pub fn calendar(every_s: u64) -> Option<String> {
 }
 
 /// Returns the interval that an earlier setup has given this node's timer.
-pub fn installed_interval_s() -> Option<u64> {
+pub(crate) fn installed_interval_s() -> Option<u64> {
     let installed = crate::install::installed_calendar()?;
     (60..=24 * HOUR_S)
         .step_by(60)

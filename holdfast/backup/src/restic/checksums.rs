@@ -9,11 +9,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_recordings::deletions::digest;
+use holdfast_setup::import::attributes;
 use holdfast_system::safe_path::{RootedPath, walk};
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
-
-use holdfast_setup::import::attributes;
 
 const FILE: &str = "checksums";
 

@@ -14,6 +14,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use holdfast_cluster::client::nodes::Nodes;
+use holdfast_cluster::client::{Daemon, block_on};
+use holdfast_cluster::procedure::Console;
 use holdfast_config::Config;
 use holdfast_config::recordings::Archive;
 use holdfast_health::status::words;
@@ -28,9 +31,6 @@ use tonic::transport::Channel;
 
 use super::site::{self, Site};
 use super::{Backup, Failed, Repository, checksums};
-use holdfast_cluster::client::nodes::Nodes;
-use holdfast_cluster::client::{Daemon, block_on};
-use holdfast_cluster::procedure::Console;
 
 /// The name of the list with the path digest and the birth time of each file. It is in the backup's site directory,
 /// next to the server's settings (see `site`).

@@ -5,6 +5,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
+use holdfast_cluster::Observer as _;
+use holdfast_cluster::terminal::output::Terminal;
 use holdfast_health::status::words;
 use holdfast_system::escape;
 use holdfast_system::program::Output;
@@ -15,8 +17,6 @@ use super::origin::{ENTRIES, LARGE_ATTRIBUTES, TREE};
 use super::repository::{Entry, literal};
 use super::{Backup, Repository, SNAPSHOT, checksums, site};
 use crate::restore::{DATABASE_MARKERS, Extent, Rules, Selection, aside};
-use holdfast_cluster::Observer as _;
-use holdfast_cluster::terminal::output::Terminal;
 
 /// The most patterns that one run of restic gets, which keeps its command line short.
 const PATTERNS_MAX: usize = 500;
@@ -267,7 +267,7 @@ fn remove_default_acl(directory: &RootedPath) -> Result<()> {
 }
 
 /// Fails unless the directory's file system has `needed` bytes free.
-pub fn check_room(directory: &RootedPath, needed: u64) -> Result<()> {
+pub(crate) fn check_room(directory: &RootedPath, needed: u64) -> Result<()> {
     let space = rustix::fs::fstatvfs(directory.open_directory()?)?;
     let free = space.f_bavail * space.f_frsize;
     ensure!(

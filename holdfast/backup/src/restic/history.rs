@@ -8,6 +8,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
+use holdfast_cluster::Observer as _;
+use holdfast_cluster::terminal::output::Terminal;
+use holdfast_cluster::terminal::target::Target;
 use holdfast_health::status::backups::{Check, State, UnsavedPassword};
 use holdfast_system::clock::unix_ms;
 use serde::{Deserialize, Serialize};
@@ -15,9 +18,6 @@ use serde::{Deserialize, Serialize};
 use super::origin::NUMBER;
 use super::state::Records;
 use super::{Backup, Repository};
-use holdfast_cluster::Observer as _;
-use holdfast_cluster::terminal::output::Terminal;
-use holdfast_cluster::terminal::target::Target;
 
 /// The most entries in `History::replaced`. The lists are short, because the register is sent with every status.
 const REPLACED_MAX: usize = 4;
@@ -101,7 +101,7 @@ pub(crate) fn note_setup(repository: &Repository, socket: &Path) -> Result<()> {
 }
 
 /// Fails if this node's settings still name a replaced repository, as on a machine that was restored from an image.
-pub fn check_current(repository: &Repository, target: &Target) -> Result<()> {
+pub(crate) fn check_current(repository: &Repository, target: &Target) -> Result<()> {
     // Errors are ignored here, because the backup itself reports a daemon or a repository that does not answer.
     let History { replaced, .. } = Records::new(target, repository)?.read().unwrap_or_default();
     ensure!(

@@ -12,6 +12,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_cluster::client::nodes::Nodes;
+use holdfast_cluster::client::{Daemon, block_on};
 use holdfast_config::Config;
 use holdfast_health::status::words;
 use holdfast_proto::backups::holds_client::HoldsClient;
@@ -26,8 +28,6 @@ use super::checksums::hash_file;
 use super::deleted::{newest_then_sparser, write_list};
 use super::site::{self, Site};
 use super::{Backup, Repository};
-use holdfast_cluster::client::nodes::Nodes;
-use holdfast_cluster::client::{Daemon, block_on};
 
 const LIST: &str = "retention";
 /// The list takes about 60 bytes for each archived file.

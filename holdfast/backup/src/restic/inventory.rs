@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use holdfast_config::defaults::SET_ASIDE;
+use holdfast_setup::import::attributes;
 use holdfast_system::escape;
 use holdfast_system::safe_path::{RootedPath, is_too_deep, walk};
 
 use super::repository::literal;
-use holdfast_setup::import::attributes;
 
 /// The longest target of a symbolic link that the kernel accepts. A shorter one can exceed this in a backup, because
 /// restic 0.14 saves three bytes for each byte that is not UTF-8.

@@ -13,6 +13,10 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use holdfast_cluster::Observer;
+use holdfast_cluster::observer::Silent;
+use holdfast_cluster::terminal::output::Terminal;
+use holdfast_cluster::terminal::target::Target;
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_health::status::backups::{AppendOnly, LastBackup};
 use holdfast_health::status::words;
@@ -26,16 +30,12 @@ use super::origin::{COMPLETE, ENTRIES, FILE_SYSTEM, INCOMPLETE, KEEP, LARGE_ATTR
 use super::repository::literal;
 use super::state::Records;
 use super::{Backup, Failed, Repository, SNAPSHOT, SiteFiles, prune};
-use holdfast_cluster::Observer;
-use holdfast_cluster::observer::Silent;
-use holdfast_cluster::terminal::output::Terminal;
-use holdfast_cluster::terminal::target::Target;
 
 /// The exit code with which newer restic releases report that another process has a lock.
 const LOCKED: u8 = 11;
 
 /// Fails if a backup is already kept under this name.
-pub fn check_name(repository: &Repository, host: &str, name: &str) -> Result<()> {
+pub(crate) fn check_name(repository: &Repository, host: &str, name: &str) -> Result<()> {
     ensure!(
         repository
             .all(host)?
@@ -47,7 +47,7 @@ pub fn check_name(repository: &Repository, host: &str, name: &str) -> Result<()>
 }
 
 /// One run of the backup job.
-pub struct Job<'a> {
+pub(crate) struct Job<'a> {
     pub repository: &'a Repository,
     /// The path of the snapshot that is backed up.
     pub snapshot: &'a Path,
@@ -63,7 +63,7 @@ pub struct Job<'a> {
 
 impl Job<'_> {
     /// Backs the snapshot up, and returns the backup as the repository lists it.
-    pub fn run(&self, target: &Target) -> Result<Backup> {
+    pub(crate) fn run(&self, target: &Target) -> Result<Backup> {
         let repository = self.repository;
         let records = Records::new(target, repository)?;
 
@@ -267,7 +267,7 @@ fn retag(
 
 /// Fails if the repository is known to be append-only. A release would only add a second record there, and the one with
 /// the tag `keep=` would stay.
-pub fn check_releasable(repository: &Repository, name: &str, target: &Target) -> Result<()> {
+pub(crate) fn check_releasable(repository: &Repository, name: &str, target: &Target) -> Result<()> {
     let AppendOnly(append_only) = Records::new(target, repository)?.read()?;
     ensure!(
         append_only.is_none() || append_only != Some(repository.id()?),
@@ -277,7 +277,7 @@ pub fn check_releasable(repository: &Repository, name: &str, target: &Target) ->
 }
 
 /// Makes a backup that is kept by name an ordinary one, which can expire, and returns it.
-pub fn release(repository: &Repository, host: &str, name: &str) -> Result<Backup> {
+pub(crate) fn release(repository: &Repository, host: &str, name: &str) -> Result<Backup> {
     let is_kept = |backup: &Backup| backup.kept_as() == Some(name);
     let kept = repository.all(host)?.into_iter().find(is_kept);
     let kept = kept.with_context(|| format!("no backup is kept as {name:?}; see `holdfast backup list`"))?;

@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
+use holdfast_cluster::Observer;
 use holdfast_system::escape;
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 
 use super::Repository;
 use super::origin::{now, rfc3339};
-use holdfast_cluster::Observer;
 
 const PAUSE: Duration = Duration::from_secs(15);
 /// The longest wait, in pauses, which is an hour.

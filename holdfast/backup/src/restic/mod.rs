@@ -21,18 +21,19 @@ mod standalone;
 mod state;
 mod upkeep;
 
-pub use download::check_room;
+pub(crate) use download::check_room;
 pub(crate) use download::download;
-pub use history::check_current;
-pub use job::{Job, check_name, check_releasable, release};
-pub use origin::{Backup, Listed, Origin};
+pub(crate) use history::check_current;
+pub(crate) use job::check_releasable;
+pub(crate) use job::{Job, check_name, release};
+pub(crate) use origin::{Backup, Listed, Origin};
 pub(crate) use repository::names_repository;
-pub use repository::{Failed, Repository};
+pub(crate) use repository::{Failed, Repository};
 pub(crate) use site::Site;
-pub use site::SiteFiles;
-pub use standalone::Standalone;
+pub(crate) use site::SiteFiles;
+pub(crate) use standalone::Standalone;
 pub(crate) use state::settings_file;
-pub use upkeep::{Occasion, Upkeep};
+pub(crate) use upkeep::{Occasion, Upkeep};
 
 /// The name of the snapshot, and so of the directory at the top of each backup.
-pub const SNAPSHOT: &str = holdfast_health::status::jobs::BACKUP;
+pub(crate) const SNAPSHOT: &str = holdfast_health::status::jobs::BACKUP;

@@ -101,7 +101,7 @@ impl Backup {
     }
 
     /// Returns the name under which the backup is kept, if it is.
-    pub fn kept_as(&self) -> Option<&str> {
+    pub(crate) fn kept_as(&self) -> Option<&str> {
         self.tags
             .iter()
             .find_map(|tag| tag.strip_prefix(KEEP))
@@ -168,7 +168,7 @@ pub struct Listed {
 
 impl Listed {
     /// Returns true if its date is in the future.
-    pub fn is_misdated(&self) -> bool {
+    pub(crate) fn is_misdated(&self) -> bool {
         self.backup.is_in_future(now())
     }
 

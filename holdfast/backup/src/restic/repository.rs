@@ -33,14 +33,14 @@ pub(super) const ANSWER: Output = Output::Returned(256 << 20);
 /// The error for a run of restic that did not exit with 0.
 #[derive(Debug, thiserror::Error)]
 #[error("`{command}` failed ({status}); see its message")]
-pub struct Failed {
+pub(crate) struct Failed {
     command: String,
     status: ExitStatus,
 }
 
 impl Failed {
     /// The exit code as a shell would report it.
-    pub fn code(&self) -> u8 {
+    pub(crate) fn code(&self) -> u8 {
         let code = self.status.code().or(self.status.signal().map(|number| 128 + number));
         code.and_then(|code| code.try_into().ok()).unwrap_or(1)
     }

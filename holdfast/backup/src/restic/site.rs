@@ -8,7 +8,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use holdfast_cluster::Observer as _;
+use holdfast_cluster::client::nodes::Nodes;
+use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
+use holdfast_cluster::server::file_copy::tree::put_entry;
+use holdfast_cluster::server::file_copy::{own_access, put};
 use holdfast_cluster::server::local_directories::binds;
+use holdfast_cluster::terminal::output::Terminal;
 use holdfast_config::recordings::Archive;
 use holdfast_config::{Config, UnitControl, link_target, text};
 use holdfast_health::status::Record;
@@ -20,12 +26,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Backup, Repository};
 use crate::restore::{SavedClasses, paths_and_classes};
-use holdfast_cluster::Observer as _;
-use holdfast_cluster::client::nodes::Nodes;
-use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
-use holdfast_cluster::server::file_copy::tree::put_entry;
-use holdfast_cluster::server::file_copy::{own_access, put};
-use holdfast_cluster::terminal::output::Terminal;
 
 /// The name of the site directory, at the top of the backup.
 pub(super) const DIRECTORY: &str = "holdfast-site";
@@ -175,7 +175,7 @@ impl Site {
 }
 
 /// The site directory on the local disk, which restic backs up together with the snapshot. Dropping this removes it.
-pub struct SiteFiles {
+pub(crate) struct SiteFiles {
     directory: RootedPath,
     /// What could not be gathered, and why.
     pub(super) lacks: Option<String>,
@@ -184,12 +184,12 @@ pub struct SiteFiles {
 impl SiteFiles {
     /// Returns the directory's path for restic's command line. It is always the same, because restic builds on the
     /// previous backup only if that had the same paths.
-    pub fn argument(&self) -> String {
+    pub(crate) fn argument(&self) -> String {
         format!("../{DIRECTORY}")
     }
 
     /// Creates and fills the directory. A failure to fill it is only a warning, so that the data is backed up anyway.
-    pub fn write(snapshot: &Path, socket: &Path) -> Result<Self> {
+    pub(crate) fn write(snapshot: &Path, socket: &Path) -> Result<Self> {
         let parent = RootedPath::open_root(snapshot.ancestors().nth(2).context("the snapshot has no parent")?)?;
         let mut this = Self {
             directory: parent.join(DIRECTORY),

@@ -11,7 +11,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_cluster::commands::screen::Screen;
+use holdfast_cluster::procedure::Console as _;
 use holdfast_health::status::words;
+use holdfast_setup::import::attributes;
 use holdfast_system::clock::unix_ms;
 use holdfast_system::escape;
 use holdfast_system::program::Output;
@@ -22,11 +25,9 @@ use super::choice::choose;
 use super::deleted::Filter;
 use super::holds::Holds;
 use super::origin::now;
-use super::{Backup, Failed, Repository, SNAPSHOT, check_room, checksums, download, site, site::Site};
+use super::site::{self, Site};
+use super::{Backup, Failed, Repository, SNAPSHOT, check_room, checksums, download};
 use crate::restore::{DATABASE_MARKERS, Extent, Options, Rules, Selection, aside};
-use holdfast_cluster::commands::screen::Screen;
-use holdfast_cluster::procedure::Console as _;
-use holdfast_setup::import::attributes;
 
 /// The name of the work directory, or its suffix. See `Standalone::directories`.
 const WORK: &str = ".holdfast-restore";
@@ -37,7 +38,7 @@ const MOVING: &str = "moving";
 const DAMAGED: &str =
     "the backup cannot be read whole. Name an earlier one, or leave out the files that restic names with --except";
 
-pub struct Standalone<'a> {
+pub(crate) struct Standalone<'a> {
     pub repository: &'a Repository,
     /// The absolute path of `--to`.
     pub to: &'a Path,
@@ -84,7 +85,7 @@ impl Standalone<'_> {
         choose(self.repository.complete(host, 0)?, wanted, host, !yes)
     }
 
-    pub fn run(&self) -> Result<()> {
+    pub(crate) fn run(&self) -> Result<()> {
         let name = escape::path(self.to);
         let (target, work) = self.directories().with_context(|| format!("--to {name}"))?;
 

@@ -7,6 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use anyhow::{Context as _, Result};
+use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
+use holdfast_cluster::server::SETTINGS_FILE;
+use holdfast_cluster::terminal::target::Target;
+use holdfast_config::defaults::CONFIG_FILE;
 use holdfast_health::status::backups::{Check, State};
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::backups::jobs_client::JobsClient;
@@ -14,10 +18,6 @@ use holdfast_proto::backups::{self, TurnRequest};
 use tokio::sync::oneshot;
 
 use super::Repository;
-use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
-use holdfast_cluster::server::SETTINGS_FILE;
-use holdfast_cluster::terminal::target::Target;
-use holdfast_config::defaults::CONFIG_FILE;
 
 /// Returns the path of the job's settings, which are next to the configuration file.
 pub(crate) fn settings_file(target: &Target) -> PathBuf {

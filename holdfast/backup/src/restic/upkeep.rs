@@ -10,8 +10,12 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_cluster::Observer as _;
+use holdfast_cluster::terminal::output::{Terminal, say};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_health::status::backups::{AppendOnly, Attempts, Check, Prune, Share, State};
 use holdfast_health::status::words;
+use holdfast_proto::control::ClusterStatus;
 use holdfast_system::clock::unix_ms;
 use serde::{Deserialize, Serialize};
 
@@ -20,10 +24,6 @@ use super::locks::{self, Need};
 use super::origin::now;
 use super::state::{Records, Turn};
 use super::{Listed, Origin, Repository, SNAPSHOT, prune};
-use holdfast_cluster::Observer as _;
-use holdfast_cluster::terminal::output::{Terminal, say};
-use holdfast_cluster::terminal::target::Target;
-use holdfast_proto::control::ClusterStatus;
 
 const TURN: &str = "backup-upkeep";
 const DAYS: &str = "HOLDFAST_BACKUP_VERIFY_DAYS";
@@ -37,13 +37,13 @@ const RETRY_MS: u64 = 3_600_000;
 
 /// Who has started the backup.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Occasion {
+pub(crate) enum Occasion {
     Timer,
     /// After an operator's backup, a failed check or prune is repeated at once.
     Operator,
 }
 
-pub struct Upkeep<'a> {
+pub(crate) struct Upkeep<'a> {
     repository: &'a Repository,
     records: Records,
     cluster: String,
@@ -78,7 +78,7 @@ impl Round {
 }
 
 impl<'a> Upkeep<'a> {
-    pub fn new(repository: &'a Repository, status: ClusterStatus, target: &Target) -> Result<Self> {
+    pub(crate) fn new(repository: &'a Repository, status: ClusterStatus, target: &Target) -> Result<Self> {
         let (cluster, file_system) = host_and_file_system(&status, None);
         Ok(Self {
             repository,
@@ -111,7 +111,7 @@ impl<'a> Upkeep<'a> {
     }
 
     /// Checks and prunes the repository if that is due. It fails as long as the last check has failed.
-    pub fn after_backup(&self, occasion: Occasion) -> Result<()> {
+    pub(crate) fn after_backup(&self, occasion: Occasion) -> Result<()> {
         let Some(round) = self.begin(false)? else {
             return Ok(());
         };
@@ -140,7 +140,7 @@ impl<'a> Upkeep<'a> {
     }
 
     /// Checks the repository now. It waits while another node checks or prunes it.
-    pub fn check(&self, reads_all: bool) -> Result<()> {
+    pub(crate) fn check(&self, reads_all: bool) -> Result<()> {
         let round = self
             .begin(true)?
             .context("the daemon stopped while the check waited for its turn; try again")?;

@@ -7,15 +7,14 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use holdfast_cluster::client::classes::CLASS;
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_system::escape;
 use holdfast_system::safe_path::{RootedPath, walk};
 use rustix::fs::RenameFlags;
 
-use holdfast_cluster::client::classes::CLASS;
-
 /// Opens the directory as a root, if it exists. It fails if another user than root could enter it.
-pub fn open(mount: &RootedPath) -> io::Result<Option<RootedPath>> {
+pub(crate) fn open(mount: &RootedPath) -> io::Result<Option<RootedPath>> {
     let top = match mount.join(SET_ASIDE).to_root() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         top => top,
@@ -81,7 +80,7 @@ pub(super) fn move_file(mount: &RootedPath, restore: &str, file: &RootedPath) ->
 }
 
 /// Returns the number of files at or below a path, and their size.
-pub fn measure(path: &RootedPath) -> io::Result<(u64, u64)> {
+pub(crate) fn measure(path: &RootedPath) -> io::Result<(u64, u64)> {
     let found = path.metadata()?;
     if !found.is_dir() {
         return Ok((1, found.len()));

@@ -9,6 +9,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
+use holdfast_cluster::Observer;
+use holdfast_cluster::client::classes::{CLASS, apply_below};
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_proto::control::{Classes, GivenClass};
 use holdfast_system::escape;
@@ -16,8 +18,6 @@ use holdfast_system::safe_path::RootedPath;
 use serde::{Deserialize, Serialize};
 
 use super::{Comparison, Extent, Selection, aside};
-use holdfast_cluster::Observer;
-use holdfast_cluster::client::classes::{CLASS, apply_below};
 
 /// The classes that were set by hand, by the escaped paths of their directories. A directory precedes those below it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

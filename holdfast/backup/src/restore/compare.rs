@@ -13,15 +13,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use holdfast_cluster::Observer;
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_proto::control::Classes;
+use holdfast_setup::import::{self, DeepPaths, Exclusions};
 use holdfast_system::escape;
 use holdfast_system::safe_path::{RootedPath, TooDeep, is_too_deep, unless_missing};
 use rustix::fs::{OFlags, RenameFlags};
 
 use super::{Action, DATABASE_MARKERS, Extent, Plan, Selection, aside, paths_and_classes};
-use holdfast_cluster::Observer;
-use holdfast_setup::import::{self, DeepPaths, Exclusions};
 
 /// A recorder rewrites the sizes in this part of a WAV file when the call ends.
 const WAV_HEADER_BYTES: u64 = 512;
@@ -280,7 +280,7 @@ impl Comparison<'_> {
     /// files that are set aside.
     ///
     /// Returns the paths that the copy must leave alone.
-    pub fn clear_way(&self, plan: &Plan, restore: &str) -> Result<HashSet<PathBuf>> {
+    pub(crate) fn clear_way(&self, plan: &Plan, restore: &str) -> Result<HashSet<PathBuf>> {
         let mut excluded = plan.untouched.clone();
         excluded.insert(SET_ASIDE.into());
         for path in &plan.empty {

@@ -77,7 +77,7 @@ impl Marker {
 }
 
 /// Returns this node's status if a restore can run here: it must be the active node.
-pub fn active_here(cluster: &ClusterStatus) -> Result<&NodeStatus> {
+pub(crate) fn active_here(cluster: &ClusterStatus) -> Result<&NodeStatus> {
     let heard = cluster
         .nodes
         .iter()

@@ -9,7 +9,7 @@
 //! 6. A restore that is interrupted and repeated has the same result.
 //! 7. A selected directory gets the class that it had been given by hand when the backup was made (`classes`).
 
-pub mod aside;
+pub(crate) mod aside;
 mod classes;
 mod compare;
 pub mod marker;

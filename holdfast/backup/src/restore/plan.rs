@@ -71,13 +71,13 @@ pub(crate) fn paths_and_classes(classes: &Classes) -> impl Iterator<Item = (&Str
 
 impl Plan {
     /// Returns the space that the restore needs. It frees none, because everything that it removes is set aside.
-    pub fn bytes_needed(&self) -> u64 {
+    pub(crate) fn bytes_needed(&self) -> u64 {
         self.bytes_written
     }
 
     /// Returns true if the restore writes logs or recordings. A nearly full mount refuses those before other files,
     /// once its free space is below their *floor*.
-    pub fn writes_above_floor(&self, classes: &Classes) -> bool {
+    pub(crate) fn writes_above_floor(&self, classes: &Classes) -> bool {
         let all = paths_and_classes(classes);
         let limited = Vec::from_iter(all.filter(|(_, class)| ["logs", "recordings"].contains(&class.as_str())));
         self.steps.iter().any(|(action, path)| {

@@ -1,15 +1,15 @@
 //! Records the health of the backup job that ships with Holdfast. The records are stored in the register with the
 //! operator's orders, so they survive restarts.
 
+use std::sync::Arc;
+
+use holdfast_cluster::node::orders::Register;
 use holdfast_health::status::{Key, Pair, jobs, orders};
 use holdfast_proto::snapshot::backups_server::{Backups, BackupsServer};
 use holdfast_proto::snapshot::record_request::Fact;
 use holdfast_proto::snapshot::{RecordAnswer, RecordRequest};
 use holdfast_replicator::register::{self, Environment as _};
-use std::sync::Arc;
 use tonic::{Request, Response, Status};
-
-use holdfast_cluster::node::orders::Register;
 
 /// The maximum length of a recorded failure. It is limited because every status message carries the records.
 const VALUE_CHARS_MAX: usize = 500;

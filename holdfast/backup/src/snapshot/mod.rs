@@ -20,7 +20,6 @@ pub use registry::Registry;
 pub use registry::check_name;
 pub use service::server;
 
-use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -28,6 +27,7 @@ use holdfast_cluster::node::integrity::Integrity;
 use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::orders::Register;
 use holdfast_cluster::node::peers::Peers;
+use parking_lot::Mutex;
 
 /// The parts of the daemon that the task that owns a snapshot uses.
 pub struct Context {

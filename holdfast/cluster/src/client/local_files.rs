@@ -7,7 +7,6 @@ use std::fs::Metadata;
 use std::io::Write;
 use std::os::unix::fs::MetadataExt as _;
 
-use crate::server::local_changes::{full_path, relative};
 use anyhow::{Result, ensure};
 use holdfast_config::link_target;
 use holdfast_proto::local_files::local_files_client::LocalFilesClient;
@@ -18,25 +17,26 @@ use holdfast_system::safe_path::RootedPath;
 use crate::client::ANSWER_WITHIN;
 use crate::client::nodes::{CHANGE_WITHIN, Nodes};
 use crate::server::file_copy::{self, Replaced, Replacement, own_access, prepare_parents};
+use crate::server::local_changes::{full_path, relative};
 
 /// Access to the local directories of the node with this position in the configuration.
-pub struct LocalFiles<'a>(pub &'a Nodes<'a>, pub usize);
+pub(crate) struct LocalFiles<'a>(pub &'a Nodes<'a>, pub usize);
 
 impl LocalFiles<'_> {
     /// Returns the files that have been changed there.
-    pub async fn list(&self) -> Result<Changes> {
+    pub(crate) async fn list(&self) -> Result<Changes> {
         let request = async |to| LocalFilesClient::new(to).list(ListRequest {}).await;
         Ok(self.0.call(self.1, CHANGE_WITHIN, request).await?.into_inner())
     }
 
     /// Stops reporting these files until they change again.
-    pub async fn dismiss(&self, changes: Vec<Change>) -> Result<()> {
+    pub(crate) async fn dismiss(&self, changes: Vec<Change>) -> Result<()> {
         let request = async |to| LocalFilesClient::new(to).dismiss(Changes { changes, omitted: 0 }).await;
         self.0.call(self.1, CHANGE_WITHIN, request).await.map(drop)
     }
 
     /// Returns up to a MiB of the local or of the replicated file.
-    pub async fn read(&self, change: &Change, replicated: bool, offset: u64) -> Result<Vec<u8>> {
+    pub(crate) async fn read(&self, change: &Change, replicated: bool, offset: u64) -> Result<Vec<u8>> {
         let change = Some(change.clone());
         let request = async |to| {
             LocalFilesClient::new(to)
@@ -64,7 +64,7 @@ impl LocalFiles<'_> {
 
     /// Replaces the replicated file with the local one, atomically. This must run on the active node. The replaced file
     /// is first copied into `kept`, where only root can read it.
-    pub async fn copy(&self, change: &Change, kept: &Replaced) -> Result<()> {
+    pub(crate) async fn copy(&self, change: &Change, kept: &Replaced) -> Result<()> {
         let mount = RootedPath::open_root(&self.0.0.mount.path)?;
         let target = mount
             .join(link_target("".as_ref(), change.directory.as_ref()))

@@ -88,7 +88,7 @@ impl Waiter {
 
     /// Returns a waiter that waits up to `START_WITHIN` while something is starting, and for `patience` while nothing
     /// is.
-    pub fn for_start(patience: Duration) -> Self {
+    pub(crate) fn for_start(patience: Duration) -> Self {
         Self {
             stalled_max: patience,
             ..Self::new(START_WITHIN.max(patience))
@@ -96,7 +96,7 @@ impl Waiter {
     }
 
     /// Like `for_start`, but without any limit while something is under way.
-    pub fn for_move(patience: Duration) -> Self {
+    pub(crate) fn for_move(patience: Duration) -> Self {
         Self {
             stalled_max: patience,
             ..Self::new(Duration::MAX)
@@ -167,7 +167,12 @@ fn is_forbidden(socket: &Path) -> bool {
 }
 
 /// Waits for the PBX on a node that has just taken over.
-pub async fn wait_for_takeover(socket: &Path, node: &str, timeout: Option<Duration>, show: Show<'_>) -> Result<()> {
+pub(crate) async fn wait_for_takeover(
+    socket: &Path,
+    node: &str,
+    timeout: Option<Duration>,
+    show: Show<'_>,
+) -> Result<()> {
     let waiter = Waiter {
         stalled_max: STALLED_FOR,
         ..Waiter::new(timeout.unwrap_or(START_WITHIN))

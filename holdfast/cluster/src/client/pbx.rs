@@ -24,8 +24,7 @@ use holdfast_system::clock::Stopwatch;
 
 use crate::client::Daemon;
 use crate::client::nodes::Nodes;
-use crate::client::outcome::STALLED_FOR;
-use crate::client::outcome::{POLL, Show, State, Waiter, service};
+use crate::client::outcome::{POLL, STALLED_FOR, Show, State, Waiter, service};
 use crate::error::{Error, Result};
 
 /// The findings of the active node that do not harm a running PBX, but would keep it from starting again.
@@ -56,7 +55,7 @@ pub fn is_working(cluster: &Cluster<'_>) -> bool {
 
 /// Returns the status once the active node has checked its software again, so that it shows an update that has only
 /// just ended. If there are no units, or a critical one is unhealthy, it returns the first status at once.
-pub async fn surveyed_status(daemon: &Daemon) -> Result<ClusterStatus> {
+pub(crate) async fn surveyed_status(daemon: &Daemon) -> Result<ClusterStatus> {
     let began = Stopwatch::start();
     let mut asked_unix_ms = None;
     loop {
@@ -93,7 +92,7 @@ pub async fn settled_status(config: &Config) -> anyhow::Result<ClusterStatus> {
 }
 
 /// Returns why a healthy unit would not start again after a stop.
-pub fn obstacle_to_start_of(cluster: &Cluster<'_>, unit: &str) -> Option<String> {
+pub(crate) fn obstacle_to_start_of(cluster: &Cluster<'_>, unit: &str) -> Option<String> {
     let node = cluster.active()?.name;
     let agent = agent(cluster)?;
     let mut units = agent.units.iter();
@@ -179,7 +178,7 @@ async fn wait(socket: &Path, show: Show<'_>, done: &str, judge: impl Fn(&Cluster
 
 /// Waits until the PBX serves. `restart` is the revision of the restart order that must be carried out first, or 0
 /// after a plain start.
-pub async fn wait_until_running(socket: &Path, restart: u64, show: Show<'_>, done: &str) -> Result<()> {
+pub(crate) async fn wait_until_running(socket: &Path, restart: u64, show: Show<'_>, done: &str) -> Result<()> {
     let judge = |cluster: &Cluster<'_>| match (agent(cluster), serves(cluster)) {
         // The agent has not carried out the restart yet, so a PBX that serves is still the old one.
         (Some(agent), _) if agent.restart_revision < restart => match has_stopped(cluster) {
@@ -195,7 +194,7 @@ pub async fn wait_until_running(socket: &Path, restart: u64, show: Show<'_>, don
     wait(socket, show, done, judge).await
 }
 
-pub async fn wait_until_stopped(socket: &Path, show: Show<'_>, done: &str) -> Result<()> {
+pub(crate) async fn wait_until_stopped(socket: &Path, show: Show<'_>, done: &str) -> Result<()> {
     let judge = |cluster: &Cluster<'_>| {
         // A stop while the PBX is frozen for lack of a quorum (a *hold*) leaves no node active.
         let mut answering = cluster.nodes.iter().filter(|node| node.reachable);

@@ -3,9 +3,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::client::nodes::Nodes;
-use crate::procedure::Ended;
-use crate::procedure::restart::{NAME, Restart};
 use anyhow::{Result, anyhow};
 use clap::Subcommand;
 use holdfast_config::{Config, defaults};
@@ -13,9 +10,12 @@ use holdfast_health::status::view::Cluster;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_system::escape::printable;
 
+use crate::client::nodes::Nodes;
 use crate::commands::idle::WhenIdle;
 use crate::commands::outcome::parse_timeout;
 use crate::commands::screen::{Flags, Screen};
+use crate::procedure::Ended;
+use crate::procedure::restart::{NAME, Restart};
 use crate::terminal::output::say;
 use crate::terminal::target;
 

@@ -2,12 +2,12 @@
 
 use std::process::ExitCode;
 
-use crate::procedure::{Ended, drill};
 use clap::Args;
 use serde_json::json;
 
 use crate::commands::drill_report::to_json;
 use crate::commands::screen::{Flags, Screen};
+use crate::procedure::{Ended, drill};
 use crate::terminal::output::say;
 use crate::terminal::target::Target;
 

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use crate::client::idle;
-use crate::client::idle::Interrupts;
-use crate::error::Result;
 use clap::Args;
 
+use crate::client::idle::{self, Interrupts};
 use crate::commands::interruption;
+use crate::error::Result;
 use crate::terminal::output::say;
 use crate::terminal::target::Target;
 

@@ -5,11 +5,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::client;
-use crate::client::idle::Interrupts;
 use holdfast_health::status::view::Cluster;
 use holdfast_health::status::words;
 
+use crate::client;
+use crate::client::idle::Interrupts;
 use crate::terminal::output;
 
 const CANCEL_WITHIN: Duration = Duration::from_secs(5);

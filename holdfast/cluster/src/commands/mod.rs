@@ -3,7 +3,7 @@
 pub mod classes;
 pub mod cluster;
 pub mod drill;
-pub mod drill_report;
+pub(crate) mod drill_report;
 pub mod idle;
 pub mod interruption;
 pub mod operate;

@@ -13,12 +13,6 @@ pub mod vip;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::client::idle::Interrupts;
-use crate::client::outcome::{State, Waiter};
-use crate::client::pbx::{is_working, obstacle_to_start, surveyed_status, wait_until_running, wait_until_stopped};
-use crate::client::{self, Daemon};
-use crate::error::{Error, Result};
-use crate::procedure::upgrade;
 use clap::{Args, Subcommand};
 use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::placement::{Reason, place};
@@ -27,9 +21,15 @@ use holdfast_health::status::view::Cluster;
 use holdfast_proto::control::{AgentReport, ClusterStatus, NodeStatus, OrderRequest, Orders, Role};
 use holdfast_system::escape::printable;
 
+use crate::client::idle::Interrupts;
+use crate::client::outcome::{State, Waiter};
+use crate::client::pbx::{is_working, obstacle_to_start, surveyed_status, wait_until_running, wait_until_stopped};
+use crate::client::{self, Daemon};
 use crate::commands::idle::WhenIdle;
 use crate::commands::interruption;
 use crate::commands::outcome::WaitForPbx;
+use crate::error::{Error, Result};
+use crate::procedure::upgrade;
 use crate::terminal::output::say;
 use crate::terminal::target::{self, Target, block_on};
 

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::client::outcome::wait_for_takeover;
-use crate::error::Result;
 use clap::Args;
 
+use crate::client::outcome::wait_for_takeover;
+use crate::error::Result;
 use crate::terminal::output::say;
 
 /// Parses a duration such as `90s` or `8h`. A plain number means seconds.

@@ -2,11 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::Observer;
-use crate::client;
-use crate::client::idle::Interrupts;
-use crate::procedure::unfinished;
-use crate::procedure::{Console, Context};
 use anyhow::Result;
 use holdfast_config::defaults;
 use holdfast_health::status::view::Cluster;
@@ -14,10 +9,13 @@ use holdfast_proto::failover::DrillResult;
 use holdfast_system::escape::printable;
 use parking_lot::Mutex;
 
+use crate::client::idle::Interrupts;
 use crate::commands::{drill_report, interruption};
+use crate::procedure::{Console, Context, unfinished};
 use crate::terminal::output::{Terminal, complain, say};
 use crate::terminal::target::{self, Target, block_on};
 use crate::terminal::{background, question};
+use crate::{Observer, client};
 
 /// The exit code of a program that Ctrl-C has ended.
 const INTERRUPTED: i32 = 130;

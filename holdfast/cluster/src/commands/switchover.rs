@@ -1,13 +1,13 @@
 //! `holdfast switchover`: asks for a planned change of the active node and shows its steps.
 
-use crate::client::Daemon;
-use crate::client::idle::Interrupts;
-use crate::error::Result;
 use clap::Args;
 use holdfast_proto::control::SwitchoverRequest;
 
+use crate::client::Daemon;
+use crate::client::idle::Interrupts;
 use crate::commands::idle::WhenIdle;
 use crate::commands::outcome::WaitForPbx;
+use crate::error::Result;
 use crate::terminal::output::say;
 use crate::terminal::target::{Target, block_on};
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::client::outcome::{State, Waiter, readiness};
-use crate::error::Result;
 use clap::Args;
 use holdfast_health::status::Health;
 use holdfast_health::status::view::Cluster;
 
+use crate::client::outcome::{State, Waiter, readiness};
 use crate::commands::outcome::parse_timeout;
+use crate::error::Result;
 use crate::terminal::output::say;
 use crate::terminal::target::{Target, block_on};
 

@@ -1,13 +1,14 @@
 //! This node's knowledge of corruption and divergence, and the task that saves it. `Trust` records which replicas are
 //! untrusted because they diverged or were recently resynced.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use holdfast_proto::control::NodeStatus;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::{Damage, DigestWatch, Trust};
 use holdfast_storage::error::{StoreError, chain};
 use parking_lot::{Mutex, MutexGuard};
-use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::node::local::LocalNode;

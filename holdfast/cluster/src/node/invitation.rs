@@ -13,7 +13,7 @@ use holdfast_config::atomic_file;
 use serde::{Deserialize, Serialize};
 
 /// The only request that a token's certificate may make.
-pub const REDEEM: &str = "/holdfast.joining.Joining/Redeem";
+pub(crate) const REDEEM: &str = "/holdfast.joining.Joining/Redeem";
 /// No node's name ends like this, because a node's name has no dot.
 const NAME_END: &str = ".invitation.invalid";
 const VERSION: u32 = 1;

@@ -302,7 +302,7 @@ impl Live {
         self.adoption_fault.lock().clone()
     }
 
-    pub fn note_caller(&self, node: String, key: String) {
+    pub(crate) fn note_caller(&self, node: String, key: String) {
         self.callers.lock().insert(node, key);
     }
 

@@ -10,4 +10,4 @@ pub mod orders;
 pub mod peers;
 pub mod restore;
 pub mod sync;
-pub mod timeline;
+pub(crate) mod timeline;

@@ -2,19 +2,18 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_health::status::orders::{is_cleared, merge};
 use holdfast_health::status::{Key, Record};
-use holdfast_proto::control::NodeStatus;
 use holdfast_proto::control::operator_client::OperatorClient;
-use holdfast_proto::control::{Order, Orders};
+use holdfast_proto::control::{NodeStatus, Order, Orders};
 use holdfast_replicator::node::lineage::Lineage;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::register::{self, Environment, WriteError};
 use holdfast_replicator::runtime::register_file;
 use holdfast_system::clock::{boottime_ms, unix_ms};
-use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
 use crate::node::local::LocalNode;

@@ -6,8 +6,6 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::procedure::restore_marker::Origin;
-use crate::server::RESTORE_MARKER;
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_health::catalog::Kind;
 use holdfast_proto::control::LeaseFacts;
@@ -15,6 +13,8 @@ use holdfast_storage::types::Ino;
 use tonic::Status;
 
 use crate::node::local::LocalNode;
+use crate::procedure::restore_marker::Origin;
+use crate::server::RESTORE_MARKER;
 
 /// Returns true if the restore marker is set. It also returns true if the root's extended attributes cannot be read,
 /// because they may hold the marker.

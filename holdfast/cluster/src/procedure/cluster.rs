@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use crate::procedure::files::Files;
 use anyhow::{Result, bail, ensure};
 use holdfast_config::settings;
 use holdfast_health::catalog::Kind;
@@ -19,10 +18,10 @@ use holdfast_proto::control::{OrderRequest, Orders, Role, SwitchoverRequest};
 use holdfast_proto::setup::RestartRequest;
 
 use super::Context;
-use crate::client::block_on;
 use crate::client::nodes::Nodes;
 use crate::client::outcome::{State, Waiter, readiness};
-use crate::client::{configure, pbx};
+use crate::client::{block_on, configure, pbx};
+use crate::procedure::files::Files;
 
 const DIFF_WITHIN: Duration = Duration::from_secs(20);
 /// The limit for an answer about the configuration, which has all settings of all nodes.

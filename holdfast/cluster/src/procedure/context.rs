@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::procedure::files::{Files, Request};
 use anyhow::{Result, anyhow, ensure};
 use holdfast_config::Config;
 use holdfast_proto::control::{Classes, ClusterStatus};
@@ -12,6 +11,7 @@ use holdfast_system::clock::Stopwatch;
 
 use crate::client::outcome::{POLL, State, Waiter};
 use crate::client::{ANSWER_WITHIN, Daemon, block_on};
+use crate::procedure::files::{Files, Request};
 use crate::procedure::runner::ABORTED;
 use crate::{Observer, error};
 

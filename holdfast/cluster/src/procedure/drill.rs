@@ -6,12 +6,10 @@
 
 use std::time::Duration;
 
-use crate::procedure::job;
 use anyhow::{Result, bail, ensure};
 use holdfast_health::catalog::Kind;
-use holdfast_health::status::Key;
-use holdfast_health::status::Owner;
 use holdfast_health::status::view::{Cluster, Node};
+use holdfast_health::status::{Key, Owner};
 use holdfast_proto::failover::drill_client::DrillClient;
 use holdfast_proto::failover::{DrillRequest, DrillResult};
 use serde::{Deserialize, Serialize};
@@ -20,6 +18,7 @@ use super::session::{AfterInterruption, Session};
 use super::{Context, Ended, cluster};
 use crate::client::block_on;
 use crate::client::outcome::{State, Waiter, every_node_ready, wait_for_takeover};
+use crate::procedure::job;
 use crate::procedure::runner::{Action, Check, Effect, Procedure, Step};
 
 pub const NAME: &str = "drill";

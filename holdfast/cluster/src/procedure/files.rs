@@ -110,7 +110,7 @@ impl Files {
     }
 
     /// Notes an end, which the daemon then stores on a quorum. Call this before `remove`.
-    pub fn note_end(&self, end: End) -> io::Result<()> {
+    pub(crate) fn note_end(&self, end: End) -> io::Result<()> {
         let end = self.end()?.map_or(end, |known| known.max(end));
         atomic_file::write(&self.path("ended"), format!("{end}\n").as_bytes(), 0o600)
     }
@@ -140,7 +140,7 @@ impl Files {
     }
 
     /// Returns the request with the time at which it was made last.
-    pub fn last_request(&self) -> Option<(Request, SystemTime)> {
+    pub(crate) fn last_request(&self) -> Option<(Request, SystemTime)> {
         let made = |it: Request| Some((it, self.path(it.extension()).metadata().ok()?.modified().ok()?));
         Request::ALL.into_iter().find_map(made)
     }

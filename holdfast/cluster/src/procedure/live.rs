@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use crate::procedure::files::{Files, Request};
 use anyhow::{Context as _, Result};
 use holdfast_health::status::view::Cluster;
 use holdfast_health::status::{End, Owner};
@@ -20,8 +19,8 @@ use super::watchdog::Watchdog;
 use super::{Context, cluster};
 use crate::client::nodes::Nodes;
 use crate::client::outcome::{POLL, State, every_node_ready};
-use crate::client::pbx;
-use crate::client::{ANSWER_WITHIN, block_on};
+use crate::client::{ANSWER_WITHIN, block_on, pbx};
+use crate::procedure::files::{Files, Request};
 use crate::procedure::runner::{Action, Check, KnownEnd, Procedure, System};
 
 /// A daemon that has just started needs a moment to reach its peers.
@@ -282,7 +281,7 @@ impl<J: Job> System for Live<'_, J> {
 }
 
 /// Removes a procedure's record, and notes its end in a file from which the daemon stores it on a quorum.
-pub fn remove(files: &Files, end: End) -> Result<()> {
+pub(crate) fn remove(files: &Files, end: End) -> Result<()> {
     // Note the end first, so that a crash in between leaves a record that is known to have ended.
     let noted = files.note_end(end);
     (files.remove()).with_context(|| format!("removing {}", escape::path(files.record())))?;
@@ -298,6 +297,6 @@ pub fn remove(files: &Files, end: End) -> Result<()> {
     clippy::disallowed_methods,
     reason = "the state of other processes can only be polled"
 )]
-pub fn pause(time: Duration) {
+pub(crate) fn pause(time: Duration) {
     std::thread::sleep(time);
 }

@@ -6,11 +6,11 @@
 //! `record` stores its progress. See docs/operations.md#procedures.
 
 pub mod cluster;
-pub mod context;
+pub(crate) mod context;
 pub mod drill;
 pub mod files;
 pub mod job;
-pub mod live;
+pub(crate) mod live;
 pub mod record;
 pub mod restart;
 pub mod restore_marker;
@@ -18,7 +18,7 @@ pub mod runner;
 pub mod session;
 pub mod unfinished;
 pub mod upgrade;
-pub mod watchdog;
+pub(crate) mod watchdog;
 
 pub use context::{Console, Context};
 pub use session::Ended;

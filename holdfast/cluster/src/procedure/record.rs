@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::procedure::files::Files;
 use anyhow::{Context as _, Result};
 use holdfast_health::status::procedures::Progress;
 use holdfast_system::{escape, processes};
@@ -11,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::job::Job;
+use crate::procedure::files::Files;
 use crate::procedure::runner::Procedure;
 
 /// The contents of the file. The type parameter lets a record be written from a reference.

@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use crate::procedure::job;
 use anyhow::{Result, bail};
 use holdfast_health::status::Owner;
 use serde::{Deserialize, Serialize};
@@ -16,6 +15,7 @@ use super::session::Session;
 use super::{Context, Ended, cluster};
 use crate::client::idle::{self, Interrupts};
 use crate::client::outcome::{State, Waiter};
+use crate::procedure::job;
 use crate::procedure::runner::{Action, Check, Effect, Procedure, Step};
 
 pub const NAME: &str = "restart";

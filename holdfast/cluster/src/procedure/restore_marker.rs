@@ -27,7 +27,7 @@ impl Origin {
     }
 
     /// Returns `None` for the marker of release 0.3.0 or earlier, which only an operator resumes.
-    pub fn of_marker(marker: &[u8]) -> Option<Self> {
+    pub(crate) fn of_marker(marker: &[u8]) -> Option<Self> {
         #[derive(Deserialize)]
         struct Marker {
             procedure: Option<Origin>,

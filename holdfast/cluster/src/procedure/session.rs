@@ -7,7 +7,6 @@
 use std::fs::File;
 use std::time::Duration;
 
-use crate::procedure::files::{Files, Request};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_health::status::view::Cluster;
 use holdfast_health::status::{End, words};
@@ -22,6 +21,7 @@ use super::watchdog::Watchdog;
 use super::{Context, cluster};
 use crate::client::on_behalf_of;
 use crate::client::outcome::POLL;
+use crate::procedure::files::{Files, Request};
 use crate::procedure::runner::{Effect, Mark, Outcome, Procedure, Runner, System as _, obstacles};
 
 /// How long to wait for a lock whose holder is unknown. The daemon takes the lock briefly to test it, and a process

@@ -3,8 +3,6 @@
 //! An abort or a Ctrl-C leaves a request in a file, which the process that runs the procedure reads. If no process runs
 //! it, `continue` and `abort` take its lock and work from its record, the file with its steps and their progress.
 
-use crate::procedure::files::{Files, Request};
-use crate::procedure::restore_marker::RESTORE;
 use anyhow::{Context as _, Result, bail};
 use holdfast_health::status::End;
 use holdfast_health::status::view::Cluster;
@@ -13,6 +11,8 @@ use super::job::Job;
 use super::record::Record;
 use super::session::{Session, wait_until_unlisted};
 use super::{Context, Ended, live};
+use crate::procedure::files::{Files, Request};
+use crate::procedure::restore_marker::RESTORE;
 
 /// Returns the files of this node's unfinished procedure of this name, or of any name. Of several, a restore comes
 /// first. If there is none, it tells the operator so, or fails with advice if a procedure has been begun elsewhere.

@@ -5,11 +5,9 @@
 
 use std::time::Duration;
 
-use crate::procedure::job;
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_health::status::Key;
-use holdfast_health::status::Owner;
 use holdfast_health::status::view::Cluster;
+use holdfast_health::status::{Key, Owner};
 use holdfast_proto::software::AcceptRequest;
 use holdfast_proto::software::software_client::SoftwareClient;
 use serde::{Deserialize, Serialize};
@@ -19,6 +17,7 @@ use super::{Context, Ended};
 use crate::client::outcome::State;
 use crate::client::{Daemon, block_on};
 use crate::error;
+use crate::procedure::job;
 use crate::procedure::runner::{Action, Check, Effect, Procedure, Step};
 
 pub const NAME: &str = "upgrade";

@@ -4,7 +4,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use crate::procedure::files::{Files, Request};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use holdfast_health::status::words;
 use parking_lot::Mutex;
@@ -13,6 +12,7 @@ use rustix::time::{ClockId, clock_gettime};
 use super::Console;
 use super::record::Record;
 use crate::client::outcome::POLL;
+use crate::procedure::files::{Files, Request};
 use crate::procedure::runner::hang::{Interruption, PROGRESS_WITHIN, interruption};
 
 /// This much processor time counts as progress. A thread that is stuck in a system call uses none, and any copying or

@@ -4,7 +4,7 @@
 //! Each travels as a `SharedFile`. Its path is relative to the configuration's directory, unless the file lies
 //! elsewhere. It has a mode but no owner, so the copy belongs to the user who installs it.
 
-pub mod private;
+pub(crate) mod private;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -36,7 +36,7 @@ pub fn progress(line: &str) {
 }
 
 /// Returns true if `progress` shows anything, which it does if the operator's standard error is a terminal.
-pub fn is_progress_shown() -> bool {
+pub(crate) fn is_progress_shown() -> bool {
     crate::terminal::background::detached()
         .map_or_else(|| io::stderr().is_terminal(), |follower| follower.shows_progress)
 }

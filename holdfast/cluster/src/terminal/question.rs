@@ -5,10 +5,10 @@
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
-use crate::error::Error;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_system::escape::printable;
 
+use crate::error::Error;
 use crate::terminal::background::detached;
 use crate::terminal::output::complain;
 

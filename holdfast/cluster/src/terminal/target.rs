@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 pub use crate::client::block_on as run;
-use crate::error::Result;
 use clap::Args;
 use holdfast_config::{ConfigError, defaults};
 
+use crate::error::Result;
 use crate::terminal::output;
 
 /// Which daemon is meant.

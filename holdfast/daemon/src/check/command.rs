@@ -11,14 +11,13 @@ use std::time::Duration;
 
 use clap::Args;
 use holdfast_cluster::client::Daemon;
+use holdfast_cluster::terminal::target::{self, Target};
+use holdfast_cluster::terminal::{output, progress};
 use holdfast_health::status::words::{bytes, count};
 use holdfast_proto::control::check_event::Event;
 use holdfast_proto::control::{CheckDifference, CheckProgress, CheckRequest, CheckVerdict};
 use holdfast_system::escape::printable;
 use serde_json::json;
-
-use holdfast_cluster::terminal::target::{self, Target};
-use holdfast_cluster::terminal::{output, progress};
 
 /// The time limit for the daemon's next event. Each node reads a few MiB between two events.
 const EVENT_WITHIN: Duration = Duration::from_secs(60);

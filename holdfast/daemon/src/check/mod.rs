@@ -8,9 +8,8 @@ mod words;
 use crate::repair::Repairer;
 use bytes::Bytes;
 use holdfast_cluster::node::local::LocalNode;
-use holdfast_proto::control::{
-    CheckDifference, CheckEvent, CheckProgress, CheckRequest, CheckVerdict, check_event::Event,
-};
+use holdfast_proto::control::check_event::Event;
+use holdfast_proto::control::{CheckDifference, CheckEvent, CheckProgress, CheckRequest, CheckVerdict};
 use holdfast_replicator::integrity::IntegrityError;
 use holdfast_replicator::integrity::check::{self, Observer, Progress, Report, Scope, Summary};
 use holdfast_storage::error::chain;

@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_cluster::node::local::LocalNode;
 use holdfast_replicator::Handle;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::write::request::{Failure, Request};
@@ -16,8 +17,6 @@ use holdfast_storage::meta::class::{Class, Wait, is_call_record};
 use holdfast_storage::plan::op::{Op, Step};
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::Ino;
-
-use holdfast_cluster::node::local::LocalNode;
 
 /// The number of directory entries that are read at once.
 const PAGE: usize = 1024;

@@ -7,6 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::{PeerError, Peers, within};
+use holdfast_cluster::node::sync::blocking;
 use holdfast_config::text;
 use holdfast_proto::configure::coordinator_server::Coordinator;
 use holdfast_proto::configure::participant_client::ParticipantClient;
@@ -20,10 +24,6 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::participant::{ParticipantService, RELOAD_WAIT_MAX};
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::orders::Register;
-use holdfast_cluster::node::peers::{PeerError, Peers, within};
-use holdfast_cluster::node::sync::blocking;
 
 /// The timeout of a step that only reads or writes the file. Three such steps fit into the time after which a node
 /// discards an unfinished change (`EXPIRES_AFTER` in `participant`).

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use holdfast_cluster::node::local::LocalNode;
 use holdfast_config::monitoring::Monitoring;
 use holdfast_config::settings::{self, Settings};
 use holdfast_config::{Config, Unit, units_fingerprint};
@@ -9,7 +10,6 @@ use holdfast_proto::configure::Change;
 use parking_lot::Mutex;
 
 use crate::agent::AgentLink;
-use holdfast_cluster::node::local::LocalNode;
 
 /// Determines the configuration in effect. The agent reports only a fingerprint of its units, so this type remembers
 /// the last list of units that matched the fingerprint.

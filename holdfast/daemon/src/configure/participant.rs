@@ -8,11 +8,15 @@ mod install;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_config::Unit;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::admit;
+use holdfast_cluster::node::sync::blocking;
 use holdfast_config::edit::{self, Replacement};
-use holdfast_config::{Finding, Review, Severity, render, settings, text};
+use holdfast_config::{Finding, Review, Severity, Unit, render, settings, text};
 use holdfast_proto::configure::participant_server::Participant;
 use holdfast_proto::configure::{Activated, DiffRequest, Done, NodeSettings, PrepareRequest, Prepared, Transaction};
+use holdfast_recordings::service::Sessions;
 use holdfast_setup::server::preflight;
 use holdfast_storage::error::chain;
 use holdfast_system::clock::boottime_ms;
@@ -22,11 +26,6 @@ use tonic::{Request, Response, Status};
 
 use super::in_effect::{InEffect, changes};
 use crate::agent::AgentLink;
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::orders::Register;
-use holdfast_cluster::node::peers::admit;
-use holdfast_cluster::node::sync::blocking;
-use holdfast_recordings::service::Sessions;
 
 /// A transaction expires after this time, in case its coordinator has disappeared.
 const EXPIRES_AFTER: Duration = Duration::from_secs(60);

@@ -5,23 +5,22 @@ mod watch;
 
 use std::sync::Arc;
 
+use holdfast_backup::install;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::peers::{Peers, admit};
+use holdfast_cluster::node::sync::{answer, blocking, refusal};
 use holdfast_monitoring::Monitor;
 use holdfast_proto::setup::host_server::Host;
 use holdfast_proto::setup::machine_server::Machine;
 use holdfast_proto::setup::{
     BackupSettings, BackupsSetUp, DismissRequest, Done, Equipment, Equipped, MigrateRequest, RestartRequest,
 };
+use holdfast_setup::server::{leaving, migration, prerequisites};
 use tonic::{Request, Response, Status};
 
 use crate::agent::AgentLink;
 use crate::software::{load_image, mark_as_copy};
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::orders::Register;
-use holdfast_cluster::node::peers::{Peers, admit};
-use holdfast_cluster::node::sync::{answer, blocking, refusal};
-
-use holdfast_backup::install;
-use holdfast_setup::server::{leaving, migration, prerequisites};
 pub(crate) use restart::state as restart_state;
 pub(crate) use watch::{Surveyed, watch};
 

@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::sync::blocking;
 use holdfast_config::monitoring::Monitoring;
 use holdfast_config::{Config, ConfigError, settings, version};
 use holdfast_health::status::Key;
@@ -18,8 +20,6 @@ use holdfast_proto::setup::RestartRequest;
 use holdfast_system::systemctl;
 
 use super::HostService;
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::sync::blocking;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 

@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_cluster::node::cadence::next_turn;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::peers::Peers;
+use holdfast_cluster::node::sync::blocking;
 use holdfast_config::Config;
 use holdfast_health::catalog::{Kind, Problem};
 use holdfast_setup::server::fail2ban::{Fail2ban, Jails};
@@ -11,9 +14,6 @@ use holdfast_setup::server::{databases, firewall, survey};
 use parking_lot::Mutex;
 
 use crate::agent::AgentLink;
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::peers::Peers;
-use holdfast_cluster::node::sync::blocking;
 
 const EVERY: Duration = Duration::from_secs(3);
 /// After a failure, the call to fail2ban or the firewall is retried once in this many rounds.

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_cluster::node::cadence::next_turn;
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
+use holdfast_cluster::node::sync::blocking;
 use holdfast_cluster::server::backup_key;
 use holdfast_health::catalog::Problem;
 use holdfast_health::status::Key;
@@ -18,9 +21,6 @@ use holdfast_system::escape;
 use tokio::sync::watch;
 
 use crate::agent::AgentLink;
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::orders::Register;
-use holdfast_cluster::node::sync::blocking;
 
 /// The longest pause between two steps. A change of the register, such as `holdfast clear`, causes a step at once.
 const EVERY: Duration = Duration::from_secs(1);

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_cluster::node::local::LocalNode;
+use holdfast_cluster::node::orders::Register;
 use holdfast_health::status::Key;
 use holdfast_health::status::serving::units_are_healthy;
 use holdfast_proto::control::AgentReport;
@@ -10,8 +12,6 @@ use holdfast_replicator::register;
 use holdfast_system::clock::unix_ms;
 
 use crate::agent::AgentLink;
-use holdfast_cluster::node::local::LocalNode;
-use holdfast_cluster::node::orders::Register;
 
 const EVERY: Duration = Duration::from_millis(700);
 /// How often the record is renewed. A node that crashes cannot record the end of its run, so its record may be out of

@@ -6,12 +6,11 @@ use std::time::Duration;
 use clap::Args;
 use holdfast_cluster::client::Daemon;
 use holdfast_cluster::error::Result;
+use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::{output, progress};
 use holdfast_health::status::words::{bytes, count};
 use holdfast_proto::control::{Scrub as State, ScrubRequest};
 use holdfast_system::escape::printable;
-
-use holdfast_cluster::terminal::target::{Target, block_on};
-use holdfast_cluster::terminal::{output, progress};
 
 const EVENT_WITHIN: Duration = Duration::from_secs(60);
 

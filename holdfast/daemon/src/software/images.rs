@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use holdfast_cluster::node::cadence::next_turn;
+use holdfast_cluster::node::peers::{Peers, within};
 use holdfast_proto::control::{RecordedImage, Role};
 use holdfast_proto::software::software_client::SoftwareClient;
 use holdfast_proto::software::{Chunk, ImageRequest};
@@ -21,7 +22,6 @@ use tonic::Status;
 use super::archive::{Contents, Inspection, Layers};
 use super::engine::{CHUNK_BYTES, Engine, PROGRESS_WITHIN, ask_docker, docker, is_harmful_copy};
 use crate::agent::AgentLink;
-use holdfast_cluster::node::peers::{Peers, within};
 
 /// The rate limit is a quarter of a gigabit link, which leaves the rest to replication and calls.
 const BYTES_PER_SECOND: f64 = 30e6;

@@ -1,9 +1,8 @@
 //! Detects wall clocks that differ between nodes. Files get their times from the active node's clock, so a failover
 //! would make those times jump.
 
-use holdfast_health::status::words;
-
 use holdfast_cluster::node::peers::Heard;
+use holdfast_health::status::words;
 
 /// The smallest difference that is reported. The answer that carries a peer's time may be delayed by half of this.
 /// Synchronized clocks differ by milliseconds.

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::targets::{Target, min_severity};
 use anyhow::Context as _;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -26,6 +25,7 @@ use crate::duty::{self, Duty};
 use crate::events::Event;
 use crate::events::journal::Entry;
 use crate::monitor::Monitor;
+use crate::targets::{Target, min_severity};
 use schedule::Schedule;
 
 pub use service::server;

@@ -13,8 +13,10 @@ use holdfast_proto::recordings::{
     FetchRequest, HoldRequest, PurgeRequest, ReindexRequest, RepairRequest, ReviewRequest, TakeOverRequest,
 };
 use holdfast_proto::recovery::ConfirmRequest;
-use holdfast_proto::setup::{BackupSettings, DismissRequest, MigrateRequest, RestartRequest, backup_settings::Stage};
-use holdfast_proto::snapshot::{CreateRequest, DeleteRequest, RecordRequest, record_request::Fact};
+use holdfast_proto::setup::backup_settings::Stage;
+use holdfast_proto::setup::{BackupSettings, DismissRequest, MigrateRequest, RestartRequest};
+use holdfast_proto::snapshot::record_request::Fact;
+use holdfast_proto::snapshot::{CreateRequest, DeleteRequest, RecordRequest};
 use holdfast_proto::software::AcceptRequest;
 use holdfast_system::escape;
 use prost::Message;

@@ -6,12 +6,11 @@ use std::time::Duration;
 use anyhow::ensure;
 use clap::Subcommand;
 use holdfast_cluster::client::Daemon;
+use holdfast_cluster::terminal::output;
+use holdfast_cluster::terminal::target::{Target, block_on};
 use holdfast_health::status::Key;
 use holdfast_proto::events::TestRequest;
 use holdfast_proto::events::alerts_client::AlertsClient;
-
-use holdfast_cluster::terminal::output;
-use holdfast_cluster::terminal::target::{Target, block_on};
 
 /// This is longer than the highest allowed `alerts.timeout_ms`, for which the daemon may wait for a receiver.
 const ANSWER_WITHIN: Duration = Duration::from_secs(310);

@@ -3,16 +3,16 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::events::{Event, file, kind, time};
-use crate::history::{self, Feed};
 use clap::Args;
 use holdfast_cluster::client::Daemon;
 use holdfast_cluster::error::{Error, Result};
+use holdfast_cluster::terminal::output::{self, Reader};
+use holdfast_cluster::terminal::target::{Target, block_on};
 use holdfast_system::clock::Clock;
 use holdfast_system::escape::printable;
 
-use holdfast_cluster::terminal::output::{self, Reader};
-use holdfast_cluster::terminal::target::{Target, block_on};
+use crate::events::{Event, file, kind, time};
+use crate::history::{self, Feed};
 
 /// How long `--follow` waits for a new event in one request, and between two attempts to reconnect.
 const WAIT: Duration = Duration::from_secs(1);

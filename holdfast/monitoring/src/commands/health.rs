@@ -4,12 +4,12 @@ use std::process::ExitCode;
 
 use clap::Args;
 use holdfast_cluster::error::Result;
+use holdfast_cluster::terminal::output;
+use holdfast_cluster::terminal::target::Target;
 use holdfast_health::status::Assessment;
 use holdfast_system::escape::printable;
 
 use crate::commands::status;
-use holdfast_cluster::terminal::output;
-use holdfast_cluster::terminal::target::Target;
 
 /// The exit code for a verdict that cannot be determined.
 pub const UNKNOWN: u8 = 3;

@@ -1,16 +1,16 @@
 //! `holdfast why`: explains where the PBX runs, would run, or was moved.
 
-use crate::events::{Event, time};
-use crate::history;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args;
 use holdfast_cluster::client::Daemon;
+use holdfast_cluster::terminal::output;
+use holdfast_cluster::terminal::target::{Target, block_on};
 use holdfast_health::status::view::Cluster;
 use holdfast_health::status::why::Explanation;
 use holdfast_system::escape::printable;
 
-use holdfast_cluster::terminal::output;
-use holdfast_cluster::terminal::target::{Target, block_on};
+use crate::events::{Event, time};
+use crate::history;
 
 const HELP: &str = "\
 docs/failover.md has the grades and the rules. Members of the group holdfast may run this without root.

@@ -1,35 +1,34 @@
 //! One event, in the form that `holdfast events --json`, `/api/events` and alerts share.
 
+use holdfast_config::redact::Redactor;
 use holdfast_health::catalog::Severity;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-
-use holdfast_config::redact::Redactor;
 
 /// Longer texts, such as the output of a unit, are cut.
 const TEXT_BYTES_MAX: usize = 2000;
 
 /// The values of [`Event::kind`]. Receivers match on them, so they are never renamed.
 pub mod kind {
-    pub const FAILOVER: &str = "failover";
-    pub const RECOVERED: &str = "recovered";
-    pub const SWITCHOVER: &str = "switchover";
-    pub const ELECTION: &str = "election";
-    pub const LEASE_EXPIRED: &str = "lease-expired";
-    pub const LEASE_REGAINED: &str = "lease-regained";
-    pub const ROLE_LOST: &str = "role-lost";
+    pub(crate) const FAILOVER: &str = "failover";
+    pub(crate) const RECOVERED: &str = "recovered";
+    pub(crate) const SWITCHOVER: &str = "switchover";
+    pub(crate) const ELECTION: &str = "election";
+    pub(crate) const LEASE_EXPIRED: &str = "lease-expired";
+    pub(crate) const LEASE_REGAINED: &str = "lease-regained";
+    pub(crate) const ROLE_LOST: &str = "role-lost";
     pub const PAUSE: &str = "pause";
-    pub const PROBLEM_RAISED: &str = "problem-raised";
-    pub const PROBLEM_CLEARED: &str = "problem-cleared";
-    pub const UNIT_RESTARTED: &str = "unit-restarted";
-    pub const REPAIR: &str = "repair";
-    pub const RESYNC_STARTED: &str = "resync-started";
-    pub const RESYNC_FINISHED: &str = "resync-finished";
-    pub const DRILL_FAILED: &str = "drill-failed";
+    pub(crate) const PROBLEM_RAISED: &str = "problem-raised";
+    pub(crate) const PROBLEM_CLEARED: &str = "problem-cleared";
+    pub(crate) const UNIT_RESTARTED: &str = "unit-restarted";
+    pub(crate) const REPAIR: &str = "repair";
+    pub(crate) const RESYNC_STARTED: &str = "resync-started";
+    pub(crate) const RESYNC_FINISHED: &str = "resync-finished";
+    pub(crate) const DRILL_FAILED: &str = "drill-failed";
     pub const OUTAGE: &str = "outage";
     pub const COMMAND: &str = "command";
-    pub const DAEMON_STARTED: &str = "daemon-started";
-    pub const DAEMON_STOPPED: &str = "daemon-stopped";
+    pub(crate) const DAEMON_STARTED: &str = "daemon-started";
+    pub(crate) const DAEMON_STOPPED: &str = "daemon-stopped";
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -57,7 +56,7 @@ pub(crate) const ORDER_KEY: &str = "order_ms";
 
 impl Event {
     /// Returns the number by which the history is sorted. It is the event's time, unless a clock was set back.
-    pub fn order_ms(&self) -> u64 {
+    pub(crate) fn order_ms(&self) -> u64 {
         self.details
             .get(ORDER_KEY)
             .and_then(Value::as_u64)

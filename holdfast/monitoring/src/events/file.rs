@@ -35,7 +35,7 @@ struct Line {
 }
 
 /// Returns the stored events of a node whose daemon does not run, oldest first.
-pub fn stored_events(store: &Path) -> io::Result<Vec<Event>> {
+pub(crate) fn stored_events(store: &Path) -> io::Result<Vec<Event>> {
     let journal = Journal::new();
     journal.merge(read(store)?, unix_ms());
     Ok(journal.select(|_| true).iter().map(|entry| entry.event()).collect())

@@ -4,7 +4,7 @@
 //! the whole history, and events from both sides of a partition are merged when it ends. See ADR 26.
 
 mod event;
-pub mod file;
+pub(crate) mod file;
 pub(crate) mod journal;
 pub(crate) mod own_node;
 pub mod problem_log;

@@ -26,7 +26,7 @@ pub fn local(unix_ms: u64) -> String {
 
 /// Parses the argument of `--since` into Unix milliseconds. A time without an offset is local, and a time without a
 /// date is its latest occurrence.
-pub fn parse_since(text: &str, now_unix_ms: u64) -> Result<u64, InvalidTime> {
+pub(crate) fn parse_since(text: &str, now_unix_ms: u64) -> Result<u64, InvalidTime> {
     parse(text.trim(), now_unix_ms).ok_or_else(|| InvalidTime(text.to_owned()))
 }
 

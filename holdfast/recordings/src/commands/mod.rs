@@ -4,7 +4,7 @@
 //! truncated, replaced or deleted. An *archived copy* is one that was uploaded to the configured archive. The functions
 //! for the subcommands return false if they have reported a failure, which gives the exit code 1.
 
-pub mod new_file;
+pub(crate) mod new_file;
 mod restore;
 pub mod retention;
 pub mod take_over;
@@ -19,6 +19,8 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
 use holdfast_cluster::error::{Error, Result};
+use holdfast_cluster::terminal::output::{Reader, complain, print};
+use holdfast_cluster::terminal::target::{Target, block_on};
 use holdfast_config::binds::Mounts;
 use holdfast_health::status::words;
 use holdfast_proto::control::{NodeStatusRequest, Role};
@@ -29,8 +31,6 @@ use holdfast_system::escape;
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
-use holdfast_cluster::terminal::output::{Reader, complain, print};
-use holdfast_cluster::terminal::target::{Target, block_on};
 use text::Listing;
 
 #[derive(Args)]

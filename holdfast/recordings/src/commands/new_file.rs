@@ -10,14 +10,14 @@ use holdfast_system::safe_path::RootedPath;
 use rustix::fs::OFlags;
 
 /// Creates the missing directories above a recording. Their modes are not known, so only its owner may enter them.
-pub fn create_parents(path: &RootedPath, attributes: &Attributes) -> io::Result<()> {
+pub(crate) fn create_parents(path: &RootedPath, attributes: &Attributes) -> io::Result<()> {
     let mut give = |new: &RootedPath| new.set_directory_access((attributes.uid, attributes.gid), 0o700);
     path.parent()
         .map_or(Ok(()), |parent| parent.create_directories(&mut give))
 }
 
 /// Completes the attributes of a recording whose owner and mode are not known. It gets the nearest directory's owner.
-pub fn guess_access(path: &RootedPath, attributes: Attributes) -> Attributes {
+pub(crate) fn guess_access(path: &RootedPath, attributes: Attributes) -> Attributes {
     let mut parents = std::iter::successors(path.parent(), RootedPath::parent);
     let nearest = parents.find_map(|parent| parent.metadata().ok());
     let (uid, gid) = nearest.map_or((0, 0), |found| (found.uid(), found.gid()));
@@ -31,7 +31,7 @@ pub fn guess_access(path: &RootedPath, attributes: Attributes) -> Attributes {
 }
 
 /// A new file that disappears unless `finish` gives it its name.
-pub struct NewFile {
+pub(crate) struct NewFile {
     file: File,
     path: RootedPath,
     /// The name that the file has until `finish`. It has one only on a file system without `O_TMPFILE`.
@@ -39,7 +39,7 @@ pub struct NewFile {
 }
 
 impl NewFile {
-    pub fn create(path: &RootedPath) -> io::Result<Self> {
+    pub(crate) fn create(path: &RootedPath) -> io::Result<Self> {
         let directory = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
         let (file, temporary) = match directory.open(OFlags::TMPFILE | OFlags::WRONLY) {
             Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
@@ -52,13 +52,13 @@ impl NewFile {
         Ok(Self { file, path, temporary })
     }
 
-    pub fn write(&mut self, data: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&mut self, data: &[u8]) -> io::Result<()> {
         self.file.write_all(data)
     }
 
     /// Sets the file's attributes, gives it its name and syncs it. It fails if the name exists, unless `replaces_empty`
     /// is set and that is an empty file.
-    pub fn finish(self, attributes: &Attributes, replaces_empty: bool) -> io::Result<()> {
+    pub(crate) fn finish(self, attributes: &Attributes, replaces_empty: bool) -> io::Result<()> {
         std::os::unix::fs::fchown(&self.file, Some(attributes.uid), Some(attributes.gid))?;
         self.file
             .set_permissions(Permissions::from_mode(attributes.mode & 0o777))?;

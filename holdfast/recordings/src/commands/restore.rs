@@ -7,19 +7,19 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::commands::new_file::{NewFile, create_parents, guess_access};
-use crate::is_within;
 use bytes::Bytes;
 use clap::Args;
 use holdfast_cluster::error::{Error, Result};
+use holdfast_cluster::terminal::output::{complain, print};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_proto::recordings::{FetchRequest, Item, ListRequest, State};
 use holdfast_storage::error::chain;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 
 use super::{Active, text};
-use holdfast_cluster::terminal::output::{complain, print};
-use holdfast_cluster::terminal::target::Target;
+use crate::commands::new_file::{NewFile, create_parents, guess_access};
+use crate::is_within;
 
 /// The longest part of a name that is kept in front of `.restored-ID`, and the longest extension behind it.
 const STEM_MAX: usize = 200;

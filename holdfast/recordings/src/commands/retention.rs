@@ -4,20 +4,20 @@
 //! There are two separate confirmations. One is for the period `archive.keep_for`, after which a recording is deleted
 //! everywhere. The other is for the rules that delete local files and kept versions (`DeletionRules`).
 
-use crate::DeletionRules;
 use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_cluster::client::Daemon;
 use holdfast_cluster::client::nodes::Nodes;
+use holdfast_cluster::commands::screen::config_file;
+use holdfast_cluster::terminal::output::say;
+use holdfast_cluster::terminal::question;
+use holdfast_cluster::terminal::target::{self, Target};
 use holdfast_config::Config;
 use holdfast_health::status::view::Cluster;
 use holdfast_health::status::{Key, words};
 use holdfast_proto::recordings::{ReviewRequest, Reviewed};
 
-use holdfast_cluster::commands::screen::config_file;
-use holdfast_cluster::terminal::output::say;
-use holdfast_cluster::terminal::question;
-use holdfast_cluster::terminal::target::{self, Target};
+use crate::DeletionRules;
 
 /// Show how many recordings `archive.keep_for` deletes, and confirm it. This works on any node
 ///

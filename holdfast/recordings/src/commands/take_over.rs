@@ -2,14 +2,14 @@
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
+use holdfast_cluster::terminal::output::say;
+use holdfast_cluster::terminal::question;
+use holdfast_cluster::terminal::target::{self, Target};
 use holdfast_proto::recordings::TakeOverRequest;
 use holdfast_proto::recordings::retention_client::RetentionClient;
 use holdfast_system::escape::printable;
 
 use super::Active;
-use holdfast_cluster::terminal::output::say;
-use holdfast_cluster::terminal::question;
-use holdfast_cluster::terminal::target::{self, Target};
 
 /// Take the archive over from another cluster, which then uploads and deletes nothing any more
 ///

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, LocalBoxStream, StreamExt as _, TryStreamExt as _};
+use holdfast_fuse_mount::recordings::directories::{Directory, holds_recordings};
 use holdfast_proto::recordings::Attributes;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -16,7 +17,6 @@ use super::world::{Object, SYSTEM_DISK, World};
 use crate::store::{Mode, Pieces, Rejection, Stat};
 use crate::watch::Watch;
 use crate::{Change, Error, File, Hash, RecordingId, Result, Store, Version, Volume, is_within};
-use holdfast_fuse_mount::recordings::directories::{Directory, holds_recordings};
 
 /// The simulated volume. The mutex is the lock of `Volume::edit`.
 pub(super) struct Cluster(pub(super) Rc<RefCell<World>>, pub(super) Mutex<()>);

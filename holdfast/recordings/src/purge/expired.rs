@@ -14,14 +14,14 @@ use crate::{Error, Result, Volume, hold};
 const MISDATED_MAX: usize = 100_000;
 
 /// An expired copy that cannot be deleted now.
-pub struct Stuck {
+pub(crate) struct Stuck {
     pub path: Bytes,
     pub why: Error,
 }
 
 /// One pass over the catalog (the list of archived copies), which counts every copy once by its [`Fate`].
 #[derive(Default)]
-pub struct Survey {
+pub(crate) struct Survey {
     /// The number of copies in the plans that `next_plan` has returned.
     pub due: u64,
     pub later: u64,
@@ -40,7 +40,12 @@ type Verdicts = BTreeMap<Bytes, Result<Fate>>;
 
 impl Survey {
     /// Returns the plan for the next `batch` expired copies, or `None` at the end of the catalog.
-    pub fn next_plan(&mut self, volume: &impl Volume, deadline: &Deadline, batch: usize) -> Result<Option<Purge>> {
+    pub(crate) fn next_plan(
+        &mut self,
+        volume: &impl Volume,
+        deadline: &Deadline,
+        batch: usize,
+    ) -> Result<Option<Purge>> {
         catalog::follow_directories(volume)?;
         // Collect the next batch of expired copies, and count the others on the way.
         let (mut copies, mut expired) = (catalog::after(volume, self.position.clone()), Vec::new());

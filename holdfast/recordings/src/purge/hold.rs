@@ -4,15 +4,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use holdfast_fuse_mount::recordings::interrupted::is_part_of;
 use holdfast_proto::recordings::LegalHold;
 use holdfast_system::escape::printable;
 
 use super::{Choice, Parts, Purge};
 use crate::archive::{Archive, holds};
-use crate::catalog::with_parts;
-use crate::catalog::{self, Listed, put};
+use crate::catalog::{self, Listed, put, with_parts};
 use crate::{Error, Result, Volume, carried, hold, is_within};
-use holdfast_fuse_mount::recordings::interrupted::is_part_of;
 
 /// Stands in for the reason of a hold that an earlier release has put on a recording without an archived copy.
 const UNRECORDED: &str = "unrecorded";
@@ -20,14 +19,14 @@ const UNRECORDED: &str = "unrecorded";
 const REASONS_SHOWN: usize = 20;
 
 /// What a command does to the holds of the selected recordings.
-pub enum HoldEdit {
+pub(crate) enum HoldEdit {
     Add(LegalHold),
     /// Ends the one reason that `Purge::reason_to_end` has returned.
     End(String),
 }
 
 /// What a `HoldEdit` has done to one recording.
-pub struct Edited {
+pub(crate) struct Edited {
     /// False if the recording did not have the reason that was to end.
     pub is_changed: bool,
     /// The hold that the recording is under now.
@@ -57,18 +56,18 @@ impl Parts {
 impl Purge {
     /// Finds everything that could expire at these paths. That includes the copies of files that have been moved out of
     /// the directories of recordings.
-    pub fn select_for_hold(volume: &impl Volume, paths: &[Bytes]) -> Result<Self> {
+    pub(crate) fn select_for_hold(volume: &impl Volume, paths: &[Bytes]) -> Result<Self> {
         Self::gather(volume, &with_parts(volume, paths)?, Choice::All, None)
     }
 
     /// Returns true if a selected recording is at or below the path, or is a part of it.
-    pub fn has_any_within(&self, path: &[u8]) -> bool {
+    pub(crate) fn has_any_within(&self, path: &[u8]) -> bool {
         let mut selected = self.recordings.values().map(|parts| &parts.path);
         selected.any(|found| is_within(found, path) || is_part_of(found, path))
     }
 
     /// Returns true if a selected file is closed, and its content is not archived yet.
-    pub fn awaits_upload(&self) -> bool {
+    pub(crate) fn awaits_upload(&self) -> bool {
         let lacks_copy = |parts: &Parts, seal| {
             !parts
                 .copies
@@ -87,7 +86,7 @@ impl Purge {
     ///
     /// Any other text, such as "settled", ends the only reason that the selection has. That does not apply to a text
     /// that may ever have been a reason, or a repeated release would end the next case.
-    pub fn reason_to_end(&self, volume: &impl Volume, paths: &[Bytes], text: &str) -> Result<String> {
+    pub(crate) fn reason_to_end(&self, volume: &impl Volume, paths: &[Bytes], text: &str) -> Result<String> {
         let mut all = Vec::from_iter(carried::holds_within(volume, paths)?.iter().map(carried::legal_hold));
         for parts in self.recordings.values() {
             all.extend(parts.hold(volume)?);
@@ -117,7 +116,7 @@ impl Purge {
     /// Edits the hold of the next selected recording. Returns its path and the outcome, or `None` after the last one.
     ///
     /// The caller must make sure that nothing else changes the catalog or the archive meanwhile.
-    pub async fn hold_next(
+    pub(crate) async fn hold_next(
         &mut self,
         volume: &impl Volume,
         archive: &Archive,

@@ -11,24 +11,23 @@ pub(crate) mod expired;
 mod hold;
 mod remove;
 
-pub use expired::{Stuck, Survey};
-pub use hold::{Edited, HoldEdit};
+pub(crate) use expired::{Stuck, Survey};
+pub(crate) use hold::{Edited, HoldEdit};
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use holdfast_fuse_mount::recordings::interrupted::is_part_of;
 
 use crate::archive::{Archive, holds};
-use crate::catalog::with_parts;
-use crate::catalog::{self, Listed, copy_id};
+use crate::catalog::{self, Listed, copy_id, with_parts};
 use crate::prompts::Prompts;
 use crate::watch::Watch;
 use crate::{Error, File, Hash, RecordingId, Result, Version, Volume, is_within, names};
-use holdfast_fuse_mount::recordings::interrupted::is_part_of;
 
 /// One thing that was removed, or would be, or the reason why a path cannot be purged.
 #[derive(Debug)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     File(File),
     Version(Version),
     Copy(Box<Listed>),
@@ -39,7 +38,7 @@ pub enum Outcome {
 
 /// Selects among the recordings that have had the same path.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Choice<'a> {
+pub(crate) enum Choice<'a> {
     /// Selects the only recording. The purge is refused if there are several, not counting those that users have
     /// deleted.
     Only,
@@ -120,7 +119,7 @@ impl Parts {
 
 /// The plan of a purge. `select` makes it, `check` tests it, and `remove_next` carries it out one recording at a time.
 #[derive(Default)]
-pub struct Purge {
+pub(crate) struct Purge {
     /// The selected recordings, by identity. A copy without an identity is a recording of its own, and the second part
     /// of the key is then its catalog key. Otherwise that part is empty.
     recordings: BTreeMap<(RecordingId, Bytes), Parts>,
@@ -158,7 +157,7 @@ fn refusal(file: &File) -> Option<Error> {
 
 impl Purge {
     /// Finds what the paths name. This removes nothing. A directory does not name the `prompts` in it.
-    pub fn select(volume: &impl Volume, paths: &[Bytes], choice: Choice<'_>, prompts: &Prompts) -> Result<Self> {
+    pub(crate) fn select(volume: &impl Volume, paths: &[Bytes], choice: Choice<'_>, prompts: &Prompts) -> Result<Self> {
         match choice {
             Choice::Id(_) => Self::gather(volume, paths, choice, Some(prompts)),
             _ => Self::gather(volume, &with_parts(volume, paths)?, choice, Some(prompts)),
@@ -166,7 +165,7 @@ impl Purge {
     }
 
     /// Returns a failure for each file that stays because it may be a prompt.
-    pub fn take_spared(&mut self) -> impl Iterator<Item = Outcome> + use<> {
+    pub(crate) fn take_spared(&mut self) -> impl Iterator<Item = Outcome> + use<> {
         let spared = std::mem::take(&mut self.spared).into_iter();
         spared.map(|path| Outcome::Failed(path, Error::MayBePrompt))
     }
@@ -380,12 +379,12 @@ impl Purge {
     }
 
     /// Returns the selected copies. The caller opens their archives for `check` and `remove_next`.
-    pub fn copies(&self) -> impl Iterator<Item = &Listed> {
+    pub(crate) fn copies(&self) -> impl Iterator<Item = &Listed> {
         self.recordings.values().flat_map(|parts| &parts.copies)
     }
 
     /// Returns the reasons for which the purge is refused, or nothing if it may proceed. It downloads no recording.
-    pub async fn check(
+    pub(crate) async fn check(
         &mut self,
         volume: &impl Volume,
         archives: &[&Archive],
@@ -409,7 +408,7 @@ impl Purge {
     }
 
     /// Returns what would be removed.
-    pub fn preview(mut self, volume: &impl Volume) -> Result<Vec<Outcome>> {
+    pub(crate) fn preview(mut self, volume: &impl Volume) -> Result<Vec<Outcome>> {
         let selected = BTreeSet::from_iter(self.copies().map(|listed| listed.key.clone()));
         let mut outcomes = Vec::new();
         for parts in std::mem::take(&mut self.recordings).into_values() {

@@ -36,7 +36,11 @@ impl Purge {
     /// Removes the next recording durably, and returns its parts or its failure. Returns `None` after the last one.
     ///
     /// `check` must have passed. An error means that the purge cannot go on.
-    pub async fn remove_next(&mut self, volume: &impl Volume, archives: &[&Archive]) -> Result<Option<Vec<Outcome>>> {
+    pub(crate) async fn remove_next(
+        &mut self,
+        volume: &impl Volume,
+        archives: &[&Archive],
+    ) -> Result<Option<Vec<Outcome>>> {
         let Some((_, mut parts)) = self.recordings.pop_first() else {
             return Ok(None);
         };

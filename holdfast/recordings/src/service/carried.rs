@@ -3,8 +3,6 @@
 //! A legal hold keeps a recording from being deleted. Without this list, a restored cluster could delete a recording
 //! that is under a hold. `crate::carried` has the rules.
 
-use crate::session::Session;
-use crate::{Volume as _, carried, policy};
 use anyhow::Result;
 use holdfast_proto::backups::holds_server::Holds;
 use holdfast_proto::backups::{CarriedList, ExportRequest, ImportRequest, Imported};
@@ -13,6 +11,8 @@ use tonic::{Request, Response, Status};
 use super::Sessions;
 use super::purge::{REINDEX_WITHIN, await_index};
 use crate::service::grpc::{Answers, send};
+use crate::session::Session;
+use crate::{Volume as _, carried, policy};
 
 #[tonic::async_trait]
 impl Holds for Sessions {

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use crate::archive::holds;
-use crate::session::Session;
-use crate::{Volume as _, catalog};
 use anyhow::Result;
 use bytes::Bytes;
 use holdfast_proto::control::ArchiveCensus;
 use holdfast_system::clock::boottime;
 use holdfast_system::safe_path::TooDeep;
+
+use crate::archive::holds;
+use crate::session::Session;
+use crate::{Volume as _, catalog};
 
 /// The pause between two counts is this many times as long as the last count took, which limits the CPU usage.
 const PAUSE_FACTOR: u32 = 200;

@@ -9,17 +9,18 @@ use std::mem::discriminant;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::archiver::twice;
-use crate::policy::{self, Deadline, Permit, Timekeeper};
-use crate::purge::{Outcome, Purge, Stuck, Survey};
-use crate::session::Session;
-use crate::{Error, deletions};
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use holdfast_health::status::words;
 use holdfast_proto::recordings::ExpiryPolicy;
 use holdfast_system::clock::boottime_ms;
 use holdfast_system::escape::escape;
+
+use crate::archiver::twice;
+use crate::policy::{self, Deadline, Permit, Timekeeper};
+use crate::purge::{Outcome, Purge, Stuck, Survey};
+use crate::session::Session;
+use crate::{Error, deletions};
 
 const TICK: Duration = Duration::from_secs(1);
 /// The longest interval between two rounds. Rounds are rare because each round and each batch reads the whole catalog.

@@ -10,10 +10,6 @@
 
 use std::sync::Arc;
 
-use crate::archive::Archive;
-use crate::catalog::{self, Listed, copy_id};
-use crate::session::{Births, Outcome, Session, describe_copy, version_id};
-use crate::{Error, PIECE, Volume as _, store};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -28,6 +24,10 @@ use tonic::{Request, Response, Status};
 
 use super::tally::Tally;
 use super::{Sessions, purge};
+use crate::archive::Archive;
+use crate::catalog::{self, Listed, copy_id};
+use crate::session::{Births, Outcome, Session, describe_copy, version_id};
+use crate::{Error, PIECE, Volume as _, store};
 
 /// The most messages of one call that wait for the client.
 const QUEUED_MAX: usize = 32;

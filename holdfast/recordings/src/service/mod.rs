@@ -20,9 +20,6 @@ pub use preview::preview;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::archiver;
-use crate::session::{Confirmed, Inputs, Session, Upkeep};
-use crate::sharing::Sharing;
 use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::orders::Register;
 use holdfast_cluster::node::peers::Peers;
@@ -37,6 +34,9 @@ use holdfast_replicator::write::epoch::RoleEpoch;
 use holdfast_system::clock::unix_ms;
 use parking_lot::Mutex;
 
+use crate::archiver;
+use crate::session::{Confirmed, Inputs, Session, Upkeep};
+use crate::sharing::Sharing;
 use threads::Threads;
 
 const TICK: Duration = Duration::from_millis(500);

@@ -3,9 +3,6 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
-use crate::retention::Retention;
-use crate::session::Session;
-use crate::{Error, archive, catalog, store};
 use anyhow::Result;
 use bytes::Bytes;
 use holdfast_config::recordings::{Archive as Settings, Location};
@@ -15,6 +12,9 @@ use holdfast_system::clock::boottime;
 
 use super::Sessions;
 use super::threads::Threads;
+use crate::retention::Retention;
+use crate::session::Session;
+use crate::{Error, archive, catalog, store};
 
 /// The time limit for each of the two checks: probing the archive and counting the files. The node that coordinates
 /// `config apply` waits 15 seconds for each node's answer.

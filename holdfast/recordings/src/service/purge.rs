@@ -4,18 +4,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::archive::{Archive, current, holds};
-use crate::prompts::Prompts;
-use crate::purge::{Choice, Outcome, Purge};
-use crate::session::{Session, describe_copy};
-use crate::store;
 use anyhow::{Context as _, Result, bail};
 use holdfast_proto::recordings::{Item, PurgeRequest, State};
 use tokio::sync::{RwLockReadGuard, mpsc};
 use tokio::time::timeout;
 
 use super::tally::Tally;
+use crate::archive::{Archive, current, holds};
+use crate::prompts::Prompts;
+use crate::purge::{Choice, Outcome, Purge};
 use crate::service::grpc::send;
+use crate::session::{Session, describe_copy};
+use crate::store;
 
 /// A purge must know all archived copies, so it waits this long for a reindex to finish. A reindex adds the archived
 /// recordings that the cluster does not list yet.

@@ -6,11 +6,6 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::hold::as_reason;
-use crate::policy::{self, Deadline};
-use crate::purge::{Edited, HoldEdit, Purge, Survey};
-use crate::session::Session;
-use crate::{Error, Volume as _, carried, catalog, deletions, is_within, sharing};
 use anyhow::{Context as _, Result, ensure};
 use holdfast_proto::recordings::retention_server::Retention;
 use holdfast_proto::recordings::{
@@ -26,7 +21,12 @@ use super::Sessions;
 use super::expiry::{configured_policy, describe_stuck, ensure_clocks_agree};
 use super::purge::{REINDEX_WITHIN, attach_as_owner, await_index};
 use super::tally::Tally;
+use crate::hold::as_reason;
+use crate::policy::{self, Deadline};
+use crate::purge::{Edited, HoldEdit, Purge, Survey};
 use crate::service::grpc::{Answers, send};
+use crate::session::Session;
+use crate::{Error, Volume as _, carried, catalog, deletions, is_within, sharing};
 
 /// A legal hold waits this long for the upload of a call that has just ended.
 const UPLOAD_WITHIN: Duration = Duration::from_secs(15);

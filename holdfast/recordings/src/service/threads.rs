@@ -4,9 +4,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use holdfast_cluster::node::background;
+use tokio::sync::watch;
 
 const RESTART_AFTER: Duration = Duration::from_secs(10);
 

@@ -13,7 +13,7 @@ use crate::{Error, Result, Volume as _, moves, store};
 impl Session {
     /// Applies the pending renames of directories to the paths of copies and kept versions. It waits for a running
     /// purge only if a rename is pending.
-    pub async fn follow_directories(&self) -> Result<()> {
+    pub(crate) async fn follow_directories(&self) -> Result<()> {
         if moves::pending(self)?.is_empty() {
             return Ok(());
         }
@@ -22,7 +22,7 @@ impl Session {
     }
 
     /// Opens the configured archive. `is_replaced` accepts a missing or different marker; see `Archive::attach`.
-    pub async fn attach(&self, is_replaced: bool) -> Result<Archive> {
+    pub(crate) async fn attach(&self, is_replaced: bool) -> Result<Archive> {
         let _attaching = self.work.attaching.lock().await;
         let settings = self
             .settings()
@@ -36,7 +36,7 @@ impl Session {
     }
 
     /// Returns the configured archive, if there is one. Its `id` is empty until its marker has been read.
-    pub fn configured_archive(&self) -> Result<Option<KnownArchive>> {
+    pub(crate) fn configured_archive(&self) -> Result<Option<KnownArchive>> {
         let Some(address) = self.settings().archive.as_ref().map(store::address) else {
             return Ok(None);
         };
@@ -45,7 +45,7 @@ impl Session {
 
     /// Returns the archives to which the copy may have been uploaded. Each comes with settings for opening it, which
     /// combine its address with the current credentials.
-    pub fn origins(&self, copy: &ArchivedCopy) -> Result<Vec<(KnownArchive, Settings)>> {
+    pub(crate) fn origins(&self, copy: &ArchivedCopy) -> Result<Vec<(KnownArchive, Settings)>> {
         let with_settings = |known: KnownArchive| {
             let plain = Settings::at(&known.url)?;
             let settings = Settings {
@@ -64,7 +64,7 @@ impl Session {
 
     /// Checks a copy with `Archive::audit`, and returns true if the archive has its object. A missing copy is reported,
     /// and is uploaded again if its file exists.
-    pub async fn audit(&self, archive: &Archive, listed: &Listed, must_read: bool) -> Result<bool> {
+    pub(crate) async fn audit(&self, archive: &Archive, listed: &Listed, must_read: bool) -> Result<bool> {
         let _shared = self.work.catalog.read().await;
         // Read the record again, because a purge may have removed it before the lock was granted.
         let mut listed = catalog::get(self, &listed.key)?.ok_or(Error::Changed)?;

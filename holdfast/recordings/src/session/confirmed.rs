@@ -6,14 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::DeletionRules;
 use anyhow::{Context as _, Result, bail};
+use holdfast_cluster::node::live::Live;
+use holdfast_cluster::node::orders::Register;
 use holdfast_config::recordings::Recordings as Settings;
 use holdfast_health::status::Key;
 use parking_lot::Mutex;
 
-use holdfast_cluster::node::live::Live;
-use holdfast_cluster::node::orders::Register;
+use crate::DeletionRules;
 
 /// The daemon checks its configuration file once a second, so a confirmation may arrive before the rules that it
 /// confirms. `confirm` looks for them this many times.
@@ -21,7 +21,7 @@ const RELOAD_ATTEMPTS: u32 = 50;
 const RELOAD_PAUSE: Duration = Duration::from_millis(100);
 
 /// Combines the deletion rules in the configuration file with the confirmed ones.
-pub struct Confirmed {
+pub(crate) struct Confirmed {
     live: Arc<Live>,
     register: Arc<Register>,
     /// This lock keeps `follow_file` from overwriting a confirmation that arrives between its read and its write.
@@ -29,7 +29,7 @@ pub struct Confirmed {
 }
 
 impl Confirmed {
-    pub fn new(live: Arc<Live>, register: Arc<Register>) -> Self {
+    pub(crate) fn new(live: Arc<Live>, register: Arc<Register>) -> Self {
         Self {
             live,
             register,
@@ -48,12 +48,12 @@ impl Confirmed {
     }
 
     /// Returns the file's settings, restricted so that they delete no more than the confirmed rules.
-    pub fn settings(&self) -> Settings {
+    pub(crate) fn settings(&self) -> Settings {
         self.rules().restrict(self.live.current().config.recordings.clone())
     }
 
     /// Returns the names of the settings in the file that wait for a confirmation, if there are any.
-    pub fn waiting_keys(&self) -> Option<String> {
+    pub(crate) fn waiting_keys(&self) -> Option<String> {
         self.rules().exceeded_by(&self.in_file())
     }
 
@@ -61,7 +61,7 @@ impl Confirmed {
     /// delete more then needs a new confirmation.
     ///
     /// Rules that delete more are not stored, so an edit that waits for its confirmation can still be undone.
-    pub fn follow_file(&self) {
+    pub(crate) fn follow_file(&self) {
         let _writing = self.writing.lock();
         let wanted = self.in_file();
         if self.rules().exceeded_by(&wanted).is_none() {
@@ -71,7 +71,7 @@ impl Confirmed {
 
     /// Stores the rules that the operator was shown and has confirmed. It fails unless this node's file has the same
     /// rules.
-    pub async fn confirm(&self, text: &str) -> Result<()> {
+    pub(crate) async fn confirm(&self, text: &str) -> Result<()> {
         let shown = DeletionRules::parse(text).context("the rules are those of another release")?;
         for _ in 0..RELOAD_ATTEMPTS {
             if shown == self.in_file() {

@@ -1,6 +1,5 @@
 //! Repairs the header of a WAV recording. The new sizes, the original header and the seal are one log entry.
 
-use crate::Volume as _;
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use holdfast_fuse_mount::recordings::wav::{self, Wav};
@@ -14,12 +13,13 @@ use holdfast_system::clock::unix_ms;
 
 use super::Session;
 use super::records::{put, unchanged};
+use crate::Volume as _;
 
 /// The limit on the bytes of the original header that are saved. The ranges that the repair changes are always saved.
 const HEADER_MAX: u64 = 16 << 10;
 const IS_OPEN: &str = "it is open for writing";
 
-pub enum Outcome {
+pub(crate) enum Outcome {
     Changed,
     /// The file needs no change.
     Unchanged,
@@ -36,7 +36,7 @@ impl Session {
 
     /// Corrects the sizes and seals the file. A file that has correct sizes but no seal, because its recording was
     /// interrupted, is only sealed.
-    pub fn repair(&self, ino: Ino, inode: &Inode, dry_run: bool) -> Result<Outcome> {
+    pub(crate) fn repair(&self, ino: Ino, inode: &Inode, dry_run: bool) -> Result<Outcome> {
         if self.files.is_written(ino) {
             return Ok(Outcome::Skipped(IS_OPEN));
         }
@@ -67,7 +67,7 @@ impl Session {
     }
 
     /// Writes the original header back.
-    pub fn undo_repair(&self, ino: Ino, inode: &Inode, dry_run: bool) -> Result<Outcome> {
+    pub(crate) fn undo_repair(&self, ino: Ino, inode: &Inode, dry_run: bool) -> Result<Outcome> {
         match self.current_record(ino, inode)?.repair {
             None => Ok(Outcome::Unchanged),
             Some(_) if self.files.is_written(ino) => Ok(Outcome::Skipped(IS_OPEN)),

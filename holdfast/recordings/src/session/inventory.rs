@@ -5,11 +5,9 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use crate::archive::holds;
-use crate::catalog::{self, Listed, copy_id};
-use crate::is_within;
 use anyhow::Result;
 use bytes::Bytes;
+use holdfast_fuse_mount::recordings::Place;
 use holdfast_proto::recordings::{Item, State};
 use holdfast_storage::meta::record::{Child, Inode};
 use holdfast_storage::meta::recordings::Version;
@@ -20,10 +18,12 @@ use holdfast_system::safe_path::{TooDeep, is_too_deep};
 
 use super::Session;
 use super::records::{PAGE, attributes};
-use holdfast_fuse_mount::recordings::Place;
+use crate::archive::holds;
+use crate::catalog::{self, Listed, copy_id};
+use crate::is_within;
 
 /// A recording on the mount.
-pub struct File {
+pub(crate) struct File {
     pub ino: Ino,
     pub inode: Inode,
     pub place: Place,
@@ -31,14 +31,14 @@ pub struct File {
 
 /// Maps the birth time of a recording to its current path. A kept version has the same birth time as its recording, so
 /// this finds the versions of a file that was renamed.
-pub type Births = HashMap<Time, Bytes>;
+pub(crate) type Births = HashMap<Time, Bytes>;
 
-pub fn version_id(version: &Version) -> String {
+pub(crate) fn version_id(version: &Version) -> String {
     format!("v{}", version.ino)
 }
 
 /// Walks through a tree, with one page of entries in memory for each level.
-pub struct Walk<'a> {
+pub(crate) struct Walk<'a> {
     session: &'a Session,
     /// The file at the selected path, if that path is a recording and not a directory.
     single: Option<File>,
@@ -69,7 +69,7 @@ impl Walk<'_> {
 
     /// Returns the next recording. If the walk has left something out, it fails with a [`TooDeep`] after the last one, so
     /// that no caller takes the result for complete.
-    pub fn next_file(&mut self) -> Result<Option<File>> {
+    pub(crate) fn next_file(&mut self) -> Result<Option<File>> {
         while let Some(level) = self.levels.last_mut() {
             if level.page.len() == 0 {
                 self.session.ensure_active()?;
@@ -112,7 +112,7 @@ impl Walk<'_> {
     }
 
     /// Like `next_file`, for a caller that goes on without what is too deep. That is then stored in `left_out`.
-    pub fn next_reachable(&mut self, left_out: &mut Option<TooDeep>) -> Result<Option<File>> {
+    pub(crate) fn next_reachable(&mut self, left_out: &mut Option<TooDeep>) -> Result<Option<File>> {
         self.next_file().or_else(|error| {
             *left_out = Some(error.downcast()?);
             Ok(None)
@@ -122,7 +122,7 @@ impl Walk<'_> {
 
 impl Session {
     /// Returns the file or directory at this path on the mount. Symbolic links are not followed.
-    pub fn find(&self, path: &Bytes) -> Result<Option<File>> {
+    pub(crate) fn find(&self, path: &Bytes) -> Result<Option<File>> {
         let store = self.handle.store();
         let (mut ino, mut inode) = (Ino::ROOT, store.inode(Ino::ROOT)?);
         let (mut parent, mut name) = (Ino::ROOT, Bytes::new());
@@ -138,7 +138,7 @@ impl Session {
         Ok(Some(File { ino, inode, place }))
     }
 
-    pub fn walk(&self, path: &Bytes) -> Result<Walk<'_>> {
+    pub(crate) fn walk(&self, path: &Bytes) -> Result<Walk<'_>> {
         let mut walk = Walk {
             session: self,
             single: None,
@@ -157,7 +157,7 @@ impl Session {
 
     /// Returns the verified archived copy of the file's current content. If an archive is configured, only a copy in
     /// that archive counts.
-    pub fn archived(&self, file: &crate::File) -> Result<Option<Listed>> {
+    pub(crate) fn archived(&self, file: &crate::File) -> Result<Option<Listed>> {
         let mut copies = catalog::owned(self, file)?;
         copies.retain(|listed| Some(listed.hash) == file.seal && listed.copy.verified_unix_ms > 0);
         if !copies.is_empty()
@@ -170,7 +170,7 @@ impl Session {
 
     /// Returns the version's inode and the path under which it is shown, if the version is at or below `path` or
     /// belongs to a file in `births`.
-    pub fn select(&self, version: &Version, path: &[u8], births: &Births) -> Result<Option<(Inode, Bytes)>> {
+    pub(crate) fn select(&self, version: &Version, path: &[u8], births: &Births) -> Result<Option<(Inode, Bytes)>> {
         let is_selected = is_within(&version.path, path);
         if !is_selected && births.is_empty() {
             return Ok(None);
@@ -213,7 +213,7 @@ impl Session {
         Ok(item)
     }
 
-    pub fn describe(&self, file: &File, verify: bool) -> Result<Item> {
+    pub(crate) fn describe(&self, file: &File, verify: bool) -> Result<Item> {
         let mut item = self.describe_content(file.ino, &file.inode, verify)?;
         let is_recording = true;
         item.archived = self
@@ -233,7 +233,7 @@ impl Session {
         Ok(item)
     }
 
-    pub fn describe_version(&self, version: &Version, inode: &Inode, path: Bytes, verify: bool) -> Result<Item> {
+    pub(crate) fn describe_version(&self, version: &Version, inode: &Inode, path: Bytes, verify: bool) -> Result<Item> {
         let has_file = self.find(&path)?.is_some_and(|file| file.inode.btime == inode.btime);
         Ok(Item {
             path,
@@ -248,7 +248,7 @@ impl Session {
     }
 }
 
-pub fn describe_copy(Listed { path, hash, copy, .. }: &Listed) -> Item {
+pub(crate) fn describe_copy(Listed { path, hash, copy, .. }: &Listed) -> Item {
     Item {
         path: path.clone(),
         state: State::Archived.into(),

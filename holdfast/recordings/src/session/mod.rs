@@ -13,23 +13,21 @@ mod renames;
 mod upkeep;
 mod volume;
 
-pub use confirmed::Confirmed;
-pub use header::Outcome;
-pub use inventory::{Births, File, Walk, describe_copy, version_id};
-pub use upkeep::Upkeep;
+pub(crate) use confirmed::Confirmed;
+pub(crate) use header::Outcome;
+pub(crate) use inventory::{Births, describe_copy, version_id};
+pub(crate) use upkeep::Upkeep;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::clock::Clock;
-use crate::sharing::Sharing;
-use crate::work::Work;
 use bytes::Bytes;
 use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::peers::Peers;
 use holdfast_cluster::node::restore;
 use holdfast_config::recordings::Recordings as Settings;
+use holdfast_fuse_mount::recordings::{RecordingRules, Recordings};
 use holdfast_proto::recordings::Interruption;
 use holdfast_replicator::Handle;
 use holdfast_replicator::node::role::Role;
@@ -37,10 +35,12 @@ use holdfast_storage::types::Ino;
 use holdfast_system::clock::boottime_ms;
 use parking_lot::Mutex;
 
-use holdfast_fuse_mount::recordings::{RecordingRules, Recordings};
+use crate::clock::Clock;
+use crate::sharing::Sharing;
+use crate::work::Work;
 
 /// The parts of the daemon that every session consults.
-pub struct Inputs {
+pub(crate) struct Inputs {
     pub local: Arc<LocalNode>,
     pub peers: Arc<Peers>,
     pub restore: Arc<restore::Facts>,
@@ -49,7 +49,7 @@ pub struct Inputs {
 }
 
 /// The state of one period as the active node.
-pub struct Session {
+pub(crate) struct Session {
     files: Arc<Recordings>,
     handle: Handle,
     pub inputs: Arc<Inputs>,
@@ -69,7 +69,7 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new(files: Arc<Recordings>, inputs: Arc<Inputs>, takeover: Interruption) -> Self {
+    pub(crate) fn new(files: Arc<Recordings>, inputs: Arc<Inputs>, takeover: Interruption) -> Self {
         Self {
             files,
             handle: inputs.local.handle.clone(),
@@ -86,22 +86,22 @@ impl Session {
     }
 
     /// Returns the settings that are in effect now. An edit of the file that deletes more needs a confirmation first.
-    pub fn settings(&self) -> Settings {
+    pub(crate) fn settings(&self) -> Settings {
         self.inputs.confirmed.settings()
     }
 
     /// Returns false during a suspension or a switchover. Background work must then pause, so that it does not prolong
     /// them.
-    pub fn is_serving(&self) -> bool {
+    pub(crate) fn is_serving(&self) -> bool {
         matches!(self.handle.view().latest().role, Role::Active { .. })
     }
 
     /// Makes the scans and reads that are still running fail.
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.has_ended.store(true, Ordering::Release);
     }
 
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.has_ended.load(Ordering::Acquire)
     }
 }

@@ -1,9 +1,8 @@
 //! Reads and changes what the replicated metadata says about recordings. `docs/internals/formats.md` lists the keys.
 
-use crate::{Hash, PIECE, catalog};
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use holdfast_fuse_mount::recordings::wav;
+use holdfast_fuse_mount::recordings::{is_recording, wav};
 use holdfast_proto::recordings::{ArchivedCopy, Attributes, FileRecord, Patch};
 use holdfast_replicator::write::request::Wait;
 use holdfast_storage::meta::Meta as _;
@@ -16,7 +15,7 @@ use holdfast_storage::types::Ino;
 use prost::Message;
 
 use super::Session;
-use holdfast_fuse_mount::recordings::is_recording;
+use crate::{Hash, PIECE, catalog};
 
 /// The number of keys to read at a time.
 pub(super) const PAGE: usize = 256;
@@ -129,7 +128,7 @@ impl Session {
     }
 
     /// The kept versions, oldest first.
-    pub fn versions(&self) -> impl Iterator<Item = Result<Version>> {
+    pub(crate) fn versions(&self) -> impl Iterator<Item = Result<Version>> {
         let decode = |(key, value): (Key, Bytes)| Ok(Version::decode(&key, &value)?);
         self.records(VERSIONS).map(move |record| record.and_then(decode))
     }
@@ -139,7 +138,7 @@ impl Session {
         Ok(value.map(|value| Kept::decode(&value)).transpose()?)
     }
 
-    pub fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
+    pub(crate) fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
         let value = self.value(&key::inode(ino))?;
         Ok(value.map(|value| Inode::decode(&value)).transpose()?)
     }
@@ -167,7 +166,7 @@ impl Session {
         })
     }
 
-    pub fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes> {
+    pub(crate) fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes> {
         self.ensure_active()?;
         Ok(self.files.read(ino, offset, len)?)
     }
@@ -214,7 +213,7 @@ impl Session {
     }
 
     /// Seals a closed recording with its content as it is.
-    pub fn seal(&self, ino: Ino, inode: &Inode) -> Result<Hash> {
+    pub(crate) fn seal(&self, ino: Ino, inode: &Inode) -> Result<Hash> {
         let (hash, _) = self.hash(ino, inode.size, &[])?;
         let _editing = self.editing.lock();
         let mut record = self.current_record(ino, inode)?;

@@ -3,7 +3,6 @@
 
 use std::collections::HashMap;
 
-use crate::moves;
 use anyhow::Result;
 use bytes::Bytes;
 use holdfast_proto::recordings::DirectoryMove;
@@ -17,6 +16,7 @@ use holdfast_system::clock::boottime_ms;
 
 use super::Session;
 use super::records::unchanged;
+use crate::moves;
 
 /// The limit on renamed files that wait for the next pass. Further files keep their versions under the old path. A
 /// purge still finds those by the birth time that they share with the file, as long as the file exists.

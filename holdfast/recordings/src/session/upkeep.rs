@@ -7,13 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::clock::is_in_future;
-use crate::work::Claim;
-use crate::{Volume as _, archive, catalog, hold, retention};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use holdfast_config::recordings::{Archive, Recordings as Settings};
 use holdfast_fuse_mount::recordings::interrupted::is_digest;
+use holdfast_fuse_mount::recordings::{Changed, is_recording};
 use holdfast_proto::recordings::ArchivedCopy;
 use holdfast_replicator::write::request::Wait;
 use holdfast_storage::meta::Meta as _;
@@ -29,7 +27,9 @@ use super::Session;
 use super::header::Outcome;
 use super::records::{PAGE, after, attributes, delete, put, unchanged};
 use super::renames::Renames;
-use holdfast_fuse_mount::recordings::{Changed, is_recording};
+use crate::clock::is_in_future;
+use crate::work::Claim;
+use crate::{Volume as _, archive, catalog, hold, retention};
 
 /// The time limit for one kind of work in one tick. Some kinds get four times as long.
 const WORK_MS: u64 = 150;
@@ -70,7 +70,7 @@ enum Scan {
     Wanted,
 }
 
-pub struct Upkeep {
+pub(crate) struct Upkeep {
     session: Arc<Session>,
     settings: Settings,
     scan: Scan,
@@ -88,7 +88,7 @@ pub struct Upkeep {
 }
 
 impl Upkeep {
-    pub fn new(session: Arc<Session>) -> Self {
+    pub(crate) fn new(session: Arc<Session>) -> Self {
         Self {
             session,
             settings: Settings::default(),
@@ -104,7 +104,7 @@ impl Upkeep {
     }
 
     /// Calls `replace_archiver` if the archive or its settings have changed.
-    pub fn follow_settings(&mut self, replace_archiver: impl FnOnce(Option<Archive>)) {
+    pub(crate) fn follow_settings(&mut self, replace_archiver: impl FnOnce(Option<Archive>)) {
         let settings = self.session.settings();
         self.session.files.set_rules(super::rules(&settings));
         let before = std::mem::replace(&mut self.settings, settings);
@@ -129,7 +129,7 @@ impl Upkeep {
     }
 
     /// Does a limited amount of each kind of work.
-    pub fn tick(&mut self) -> Result<()> {
+    pub(crate) fn tick(&mut self) -> Result<()> {
         let followed = self.count_time().and(self.follow_directories());
         self.take_changes();
         self.look_again();

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::watch::Watch;
-use crate::{Change, Error, File, RecordingId, Result, Version, Volume, catalog};
 use bytes::Bytes;
+use holdfast_fuse_mount::recordings::Place;
 use holdfast_proto::recordings::{ArchivedCopy, DirectoryMove};
 use holdfast_replicator::write::request::{Failure, Wait};
 use holdfast_storage::meta::record::Inode;
@@ -16,7 +15,8 @@ use parking_lot::MutexGuard;
 
 use super::records::{attributes, unchanged};
 use super::{Session, inventory, renames};
-use holdfast_fuse_mount::recordings::Place;
+use crate::watch::Watch;
+use crate::{Change, Error, File, RecordingId, Result, Version, Volume, catalog};
 
 fn failed(error: impl Into<anyhow::Error>) -> Error {
     Error::Volume(error.into().into())
@@ -41,7 +41,7 @@ pub(super) fn identity(inode: &Inode) -> RecordingId {
 
 impl Session {
     /// Seals a closed recording, and returns the details for `Archive::upload`. Returns `None` for any other file.
-    pub fn prepare_upload(&self, ino: u64) -> Result<Option<ArchivedCopy>> {
+    pub(crate) fn prepare_upload(&self, ino: u64) -> Result<Option<ArchivedCopy>> {
         if let Some(inode) = self.recording(Ino(ino)).map_err(failed)?
             && self.files.is_too_sparse(Ino(ino), &inode).map_err(failed)?
         {
@@ -114,7 +114,7 @@ impl Session {
         Ok(Some(self.as_file(&inventory::File { ino, inode, place }, is_recording)))
     }
 
-    pub fn as_file(&self, inventory::File { ino, inode, place }: &inventory::File, is_recording: bool) -> File {
+    pub(crate) fn as_file(&self, inventory::File { ino, inode, place }: &inventory::File, is_recording: bool) -> File {
         File {
             ino: ino.0,
             id: identity(inode),

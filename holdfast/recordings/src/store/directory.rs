@@ -77,7 +77,7 @@ fn read_label(path: &RootedPath) -> io::Result<Option<Hash>> {
 
 /// Returns the type of the file system (as `statfs` has it) on which this node finds the object, or `None` if it finds
 /// no object with this size and label. This blocks for as long as the share hangs.
-pub fn file_system_of(directory: &Path, name: &str, size: u64, label: &[u8]) -> io::Result<Option<u64>> {
+pub(crate) fn file_system_of(directory: &Path, name: &str, size: u64, label: &[u8]) -> io::Result<Option<u64>> {
     let path = RootedPath::open_root(directory)?.join(name);
     let Some(file) = optional(path.open_file(OFlags::RDONLY))? else {
         return Ok(None);

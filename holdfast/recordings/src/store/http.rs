@@ -19,7 +19,7 @@ pub struct Rejection {
 
 impl Rejection {
     /// Names the setting that is wrong, if the answer shows that.
-    pub fn wrong_setting(&self) -> Option<&'static str> {
+    pub(crate) fn wrong_setting(&self) -> Option<&'static str> {
         Some(match (self.status, self.code.as_str()) {
             (_, "SignatureDoesNotMatch") => "the secret access key is wrong; correct AWS_SECRET_ACCESS_KEY",
             (_, "InvalidAccessKeyId") => "the server does not know the access key; correct AWS_ACCESS_KEY_ID",

@@ -5,7 +5,7 @@ mod http;
 mod s3;
 mod tls;
 
-pub use directory::file_system_of;
+pub(crate) use directory::file_system_of;
 pub use http::Rejection;
 
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub trait Store {
 
 impl dyn Store + '_ {
     /// Like `read`, but an object that was uploaded with another hash counts as absent.
-    pub async fn read_labelled(&self, name: &str, hash: &Hash) -> Result<Option<Pieces<'static>>> {
+    pub(crate) async fn read_labelled(&self, name: &str, hash: &Hash) -> Result<Option<Pieces<'static>>> {
         match self.stat(name).await {
             Ok(Some(Stat { label: Some(label), .. })) if label != *hash => Ok(None),
             _ => self.read(name).await,

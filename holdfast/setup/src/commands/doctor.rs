@@ -4,15 +4,15 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::doctor::{Bundle, Node, Status, examine};
 use clap::Args;
 use holdfast_cluster::error::Result;
 use holdfast_cluster::server::left;
+use holdfast_cluster::terminal::output::{complain, print};
+use holdfast_cluster::terminal::target::{Target, block_on};
 use holdfast_config::defaults::CONFIG_FILE;
 use holdfast_system::escape;
 
-use holdfast_cluster::terminal::output::{complain, print};
-use holdfast_cluster::terminal::target::{Target, block_on};
+use crate::doctor::{Bundle, Node, Status, examine};
 
 const HELP: &str = "\
 It works without a configuration, with a stopped daemon and in a running cluster. It does not interrupt calls.

@@ -10,8 +10,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use holdfast_cluster::server::left;
-use holdfast_cluster::server::left::Left;
+use holdfast_cluster::server::left::{self, Left};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_config::binds::{Mounts, read_list};
 use holdfast_config::defaults;
 use holdfast_health::catalog::{Kind, Problem};
@@ -20,8 +20,6 @@ use holdfast_proto::control::{NodeStatus, Role};
 use holdfast_system::{escape, jobs, mounts};
 use rustix::fs::statvfs;
 use rustix::process::{Pid, getppid};
-
-use holdfast_cluster::terminal::target::Target;
 
 /// The exit code for a failure of `if-active` itself. With this code, systemd's `ExecCondition=` fails a unit instead
 /// of skipping it.

@@ -6,10 +6,9 @@ use std::process::ExitCode;
 use clap::Args;
 use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
 use holdfast_cluster::error::{Error, Result};
-use holdfast_proto::control::{NodeStatus, NodeStatusRequest};
-
 use holdfast_cluster::terminal::output::{Terminal, print};
 use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_proto::control::{NodeStatus, NodeStatusRequest};
 
 const HELP: &str = "\
 Run it on the active node. The final pass requires stopping the PBX, which interrupts calls.

@@ -2,18 +2,18 @@
 
 use std::path::PathBuf;
 
-use crate::paths::list_paths;
-use crate::procedures::leave;
-use crate::server::leaving::replaced_names;
 use anyhow::Result;
 use clap::Args;
+use holdfast_cluster::commands::screen::{Flags, Screen, ensure_session_survives};
 use holdfast_cluster::procedure::Ended;
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::services::ADDRESS;
+use holdfast_cluster::terminal::output::say;
 use holdfast_config::defaults;
 
-use holdfast_cluster::commands::screen::{Flags, Screen, ensure_session_survives};
-use holdfast_cluster::terminal::output::say;
+use crate::paths::list_paths;
+use crate::procedures::leave;
+use crate::server::leaving::replaced_names;
 
 /// End the cluster, and keep the PBX on this server with its current data and its address. This interrupts calls once
 ///

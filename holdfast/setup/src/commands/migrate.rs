@@ -10,17 +10,16 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use crate::migrate::{Data, projects};
-use crate::paths::replicated_directories;
-use crate::procedures::migrate::{Migration, NAME, add_directories, convert_links, lists_links};
-use crate::profile::Profile as Definition;
-use crate::{import, timers};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
+use holdfast_cluster::commands::cluster;
+use holdfast_cluster::commands::screen::{Flags, Screen, ensure_session_survives};
 use holdfast_cluster::procedure::Ended;
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::old_data::aside;
 use holdfast_cluster::server::{mounts, shell_line};
+use holdfast_cluster::terminal::output::say;
+use holdfast_cluster::terminal::{question, target};
 use holdfast_config::binds::resolve_parent;
 use holdfast_config::{ClassRule, Config, Unit, defaults, edit, text};
 use holdfast_proto::setup::MigrateRequest;
@@ -29,10 +28,11 @@ use holdfast_system::mounts::Mount;
 
 use self::discovery::{Discovery, Questions};
 use crate::commands::init::{Placeholders, Profile, addresses, parse};
-use holdfast_cluster::commands::cluster;
-use holdfast_cluster::commands::screen::{Flags, Screen, ensure_session_survives};
-use holdfast_cluster::terminal::output::say;
-use holdfast_cluster::terminal::{question, target};
+use crate::migrate::{Data, projects};
+use crate::paths::replicated_directories;
+use crate::procedures::migrate::{Migration, NAME, add_directories, convert_links, lists_links};
+use crate::profile::Profile as Definition;
+use crate::{import, timers};
 
 /// Take a running PBX into the cluster, on the server where it runs. This interrupts calls once
 ///

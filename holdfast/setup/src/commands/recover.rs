@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-use crate::recover;
 use anyhow::Result;
 use clap::Args;
+
+use crate::recover;
 
 const HELP: &str = "\
 Changes that only the two lost nodes had are lost permanently. Read \"Two nodes are lost\" in

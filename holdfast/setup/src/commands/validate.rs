@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use crate::server::{exposure, preflight};
 use holdfast_cluster::error::Result;
+use holdfast_cluster::terminal::output;
 use holdfast_config::tls_files::first_end;
 use holdfast_config::{Config, Review, Severity};
 use holdfast_health::status::words::count;
 use holdfast_system::escape;
 
-use holdfast_cluster::terminal::output;
+use crate::server::{exposure, preflight};
 
 /// Prints the findings to standard error and the verdict last. Returns whether the file is accepted.
 pub fn report(file: &Path, is_strict: bool) -> Result<bool> {

@@ -9,9 +9,9 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::paths::file_error;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use holdfast_cluster::error::{Error, Result};
 use holdfast_config::preflight::files::find_program;
 use holdfast_config::redact::Redactor;
 use holdfast_config::{assignments, text};
@@ -22,14 +22,14 @@ use tempfile::NamedTempFile;
 
 use super::finding::Report;
 use super::node::Node;
-use holdfast_cluster::error::{Error, Result};
+use crate::paths::file_error;
 
 const DIRECTORY: &str = "holdfast-bundle";
 const JOURNAL_LINES: &str = "--lines=10000";
 const LOG_BYTES_MAX: u64 = 2 << 20;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-pub struct Bundle {
+pub(crate) struct Bundle {
     path: PathBuf,
     /// The archive while it is written. It has mode 0600, and is renamed to `path` when it is complete.
     file: NamedTempFile,
@@ -37,7 +37,7 @@ pub struct Bundle {
 
 impl Bundle {
     /// Prepares a bundle at this path. It refuses to replace anything but an empty file or an earlier gzip archive.
-    pub fn create(path: &Path) -> Result<Self> {
+    pub(crate) fn create(path: &Path) -> Result<Self> {
         let is_archive = || {
             let mut magic = [0; 2];
             File::open(path)
@@ -60,7 +60,7 @@ impl Bundle {
     }
 
     /// Collects the contents and writes the archive. Returns its absolute path.
-    pub async fn write(self, node: &Node, report: &Report) -> Result<PathBuf> {
+    pub(crate) async fn write(self, node: &Node, report: &Report) -> Result<PathBuf> {
         let mut contents = Contents::default();
         contents.add_configuration(node);
         contents.add_findings(report);

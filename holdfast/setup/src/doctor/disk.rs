@@ -7,7 +7,6 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use crate::server::preflight::store_file_system;
 use holdfast_config::preflight::files::existing_ancestor;
 use holdfast_config::{Store, Timers};
 use holdfast_health::status::words::bytes;
@@ -17,6 +16,7 @@ use holdfast_system::escape;
 use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_setfl, statvfs};
 
 use super::finding::{Check, Finding};
+use crate::server::preflight::store_file_system;
 
 pub(super) const STORE: Check = Check("store");
 const LATENCY: Check = Check("sync-latency");

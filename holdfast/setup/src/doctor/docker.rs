@@ -5,7 +5,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::server::preflight::compose::remarks;
 use holdfast_config::preflight::docker_socket;
 use holdfast_config::preflight::files::find_program;
 use holdfast_config::{Config, UnitControl};
@@ -16,6 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
 use super::finding::{Check, Finding};
+use crate::server::preflight::compose::remarks;
 
 const DOCKER: Check = Check("docker");
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);

@@ -15,7 +15,7 @@ pub(super) const SITE: Check = Check("site");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Status {
+pub(crate) enum Status {
     Ok,
     /// The check could not be made, or does not apply.
     Skipped,
@@ -69,7 +69,7 @@ impl Check {
 }
 
 #[derive(Clone)]
-pub struct Report {
+pub(crate) struct Report {
     /// This node's name, if there is a configuration.
     pub(super) node: Option<String>,
     pub(super) findings: Vec<Finding>,
@@ -83,12 +83,12 @@ impl Report {
             .filter(|finding| ![SECURITY.0, SITE.0].contains(&finding.check))
     }
 
-    pub fn count(&self, status: Status) -> u64 {
+    pub(crate) fn count(&self, status: Status) -> u64 {
         self.counted().filter(|finding| finding.status == status).count() as u64
     }
 
     /// Returns the report like `text`, but with only the warnings and the failures. It is empty if there are none.
-    pub fn problems(&self) -> String {
+    pub(crate) fn problems(&self) -> String {
         let mut report = self.clone();
         report.findings.retain(|finding| finding.status >= Status::Warning);
         if report.findings.is_empty() {
@@ -97,7 +97,7 @@ impl Report {
         report.wrapped(COLUMNS_IN_COMMAND).trim_start().to_owned()
     }
 
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         self.wrapped(COLUMNS)
     }
 
@@ -138,7 +138,7 @@ impl Report {
         text + &format!("\n{subject} has {verdict}.{also}\n")
     }
 
-    pub fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         let statuses = self.counted().map(|finding| finding.status);
         let worst = statuses.filter(|status| *status != Status::Skipped).max();
         json!({ "node": self.node, "status": worst.unwrap_or(Status::Ok), "findings": self.findings })

@@ -24,14 +24,14 @@ use std::time::Duration;
 
 use holdfast_config::Store;
 
-pub use bundle::Bundle;
-pub use finding::{Report, Status};
-pub use named_files::left_to_operator;
-pub use node::Node;
-pub use site::{Lack, lacks};
+pub(crate) use bundle::Bundle;
+pub(crate) use finding::{Report, Status};
+pub(crate) use named_files::left_to_operator;
+pub(crate) use node::Node;
+pub(crate) use site::lacks;
 
 /// Runs every check. `store_path` overrides the configured one, and `wait` is how long to wait for the peers' doctors.
-pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -> Report {
+pub(crate) async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -> Report {
     let mut report = examine_machine(node, store_path);
     report.findings.extend(examine_in_cluster(node, wait).await);
     report.findings.extend(security::check_ca_key(node));
@@ -44,7 +44,7 @@ pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -
 
 /// Runs the checks that `holdfast setup` has not made before it began. It leaves out the findings about the CA's key
 /// and about what the site lacks, because setup gives that advice itself.
-pub async fn examine_after_setup(node: &Node) -> Report {
+pub(crate) async fn examine_after_setup(node: &Node) -> Report {
     let mut findings = examine_in_cluster(node, Duration::ZERO).await;
     findings.extend(node.config().into_iter().flat_map(network::redirects::check));
     Report {
@@ -76,7 +76,7 @@ async fn examine_in_cluster(node: &Node, wait: Duration) -> Vec<finding::Finding
 }
 
 /// Runs the checks that need neither the other nodes nor a daemon.
-pub fn examine_machine(node: &Node, store_path: Option<PathBuf>) -> Report {
+pub(crate) fn examine_machine(node: &Node, store_path: Option<PathBuf>) -> Report {
     let config = node.config();
     let mut findings = vec![
         system::kernel(),

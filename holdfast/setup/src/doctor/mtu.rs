@@ -5,10 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use crate::server::preflight::network::route_mtu;
 use holdfast_system::clock::boottime;
 use rustix::net::sockopt::{self, Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery, Timeout};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, ipproto};
+
+use crate::server::preflight::network::route_mtu;
 
 /// Every link carries a packet of this size.
 const SMALL_BYTES: u32 = 68;

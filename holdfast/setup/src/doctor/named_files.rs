@@ -92,7 +92,7 @@ fn review(config: &Config, named: &Directories) -> Vec<Finding> {
 }
 
 /// Returns the problems with the named files that no command can correct, so that the operator must.
-pub fn left_to_operator(config: &Config, named: &Directories) -> impl Iterator<Item = Lack> + use<> {
+pub(crate) fn left_to_operator(config: &Config, named: &Directories) -> impl Iterator<Item = Lack> + use<> {
     missing_certificates(named)
         .into_iter()
         .chain(machine_bound_files(config, named))

@@ -4,7 +4,8 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::server::preflight;
+use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
+use holdfast_cluster::error::{Error, Result};
 use holdfast_config::{Config, Review, Severity, defaults, settings};
 use holdfast_health::catalog::Problem;
 use holdfast_health::status::assess;
@@ -16,14 +17,13 @@ use rustix::fs::Access;
 use rustix::io::Errno;
 
 use super::finding::{Check, Finding, Status};
-use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
-use holdfast_cluster::error::{Error, Result};
+use crate::server::preflight;
 
 const CONFIGURATION: Check = Check("configuration");
 const CLUSTER: Check = Check("cluster");
 
 /// What the doctor knows about this node before it runs its checks.
-pub struct Node {
+pub(crate) struct Node {
     /// The path of the configuration file, which need not exist.
     pub(super) file: PathBuf,
     pub(super) socket: PathBuf,
@@ -41,7 +41,7 @@ impl Node {
     /// Finds the configuration and asks the daemon for its status. A given `config` takes precedence; with only a
     /// socket, the daemon is asked for its file. Fails only if a configuration exists, or was named, and cannot be
     /// read.
-    pub async fn find(socket: Option<PathBuf>, config: Option<PathBuf>) -> Result<Self> {
+    pub(crate) async fn find(socket: Option<PathBuf>, config: Option<PathBuf>) -> Result<Self> {
         let from_environment = std::env::var_os("HOLDFAST_SOCKET").filter(|socket| !socket.is_empty());
         let socket = socket.or(from_environment.map(PathBuf::from));
         let socket = socket.filter(|_| config.is_none());

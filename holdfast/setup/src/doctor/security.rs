@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::server::exposure;
 use holdfast_system::directories::entries;
 use holdfast_system::escape;
 
 use super::Node;
 use super::finding::{Finding, SECURITY};
+use crate::server::exposure;
 
 pub(super) fn check(node: &Node) -> Vec<Finding> {
     let exposed = node.review.iter().flat_map(exposure::find);

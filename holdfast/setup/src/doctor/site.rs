@@ -11,7 +11,7 @@ use super::finding::{Finding, SITE};
 use crate::timers::{self, is_virtual_machine};
 
 /// What a site lacks, and what to do about it, in whole sentences.
-pub struct Lack {
+pub(crate) struct Lack {
     pub what: String,
     pub advice: String,
 }
@@ -27,7 +27,7 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
 }
 
 /// Returns what the site lacks. Backups are judged only if there is a `status`.
-pub fn lacks(config: &Config, status: Option<&ClusterStatus>) -> Vec<Lack> {
+pub(crate) fn lacks(config: &Config, status: Option<&ClusterStatus>) -> Vec<Lack> {
     let mut found = Vec::new();
     found.extend(timers_advice(config, is_virtual_machine()));
     let alerts = monitoring::load(config).map(|monitoring| monitoring.alerts);

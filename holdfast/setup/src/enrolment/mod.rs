@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_cluster::Observer;
 use holdfast_cluster::server::files;
 use holdfast_config::{Config, Node, tls};
 use holdfast_proto::setup::{EnrolAnswer, EnrolRequest};
@@ -20,12 +21,14 @@ use rcgen::{KeyPair, PublicKeyData as _, SubjectPublicKeyInfo};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-use tokio_rustls::rustls::pki_types::{PrivateKeyDer, pem::PemObject as _};
-use tokio_rustls::rustls::{ServerConfig, crypto::ring, version::TLS13};
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::PrivateKeyDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::authority::{Authority, addresses_of};
-use holdfast_cluster::Observer;
 use invitation::Invitation;
 pub use token::Token;
 
@@ -128,12 +131,12 @@ impl<'a> Server<'a> {
 }
 
 /// Returns a private key in PEM form.
-pub fn new_key() -> Result<String> {
+pub(crate) fn new_key() -> Result<String> {
     Ok(KeyPair::generate()?.serialize_pem())
 }
 
 /// Asks the server to certify the public half of `key`. Returns the CA's certificate and the server's answer.
-pub async fn enrol(token: &Token, key: &str) -> Result<(String, EnrolAnswer)> {
+pub(crate) async fn enrol(token: &Token, key: &str) -> Result<(String, EnrolAnswer)> {
     let server = SocketAddr::new(token.server, PORT);
     let request = EnrolRequest {
         secret: token.secret.to_vec(),

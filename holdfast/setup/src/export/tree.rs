@@ -12,6 +12,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::Context;
+use holdfast_cluster::Observer as _;
+use holdfast_cluster::terminal::output::Terminal;
 use holdfast_storage::error::chain;
 use holdfast_storage::meta::record::{Child, Inode, Xattrs};
 use holdfast_storage::store::ReadError;
@@ -21,8 +23,6 @@ use holdfast_system::safe_path::{Node, RootedPath, TooDeep, is_too_deep};
 use rustix::fs::{FileType, Timespec, Timestamps};
 
 use super::stopped_store::ReadOnlyStore;
-use holdfast_cluster::Observer as _;
-use holdfast_cluster::terminal::output::Terminal;
 
 /// The number of bytes that are read at once.
 const PIECE: u64 = 1 << 20;

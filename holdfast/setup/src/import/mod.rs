@@ -19,10 +19,11 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::paths::file_error;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 use rustix::fs::OFlags;
+
+use crate::paths::file_error;
 
 pub use pass::{DeepPaths, Exclusions, measure};
 

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use crossbeam_channel::{Receiver, Sender, after, bounded};
+use holdfast_cluster::Observer;
 use holdfast_health::status::words::bytes as amount;
 use holdfast_system::clock::Clock;
 use holdfast_system::escape;
@@ -27,7 +28,6 @@ use super::inode::INCOMPLETE;
 use super::progress::Progress;
 use super::report::{Report, add};
 use super::{VOLUME, attributes};
-use holdfast_cluster::Observer;
 
 /// The number of threads that copy files. Each waits for the network most of the time.
 const WORKERS: usize = 8;

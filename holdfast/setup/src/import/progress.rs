@@ -4,13 +4,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use holdfast_cluster::Observer;
 use holdfast_health::status::words;
 use holdfast_system::clock::Stopwatch;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 use parking_lot::Mutex;
-
-use holdfast_cluster::Observer;
 
 /// How often the line on a terminal is updated.
 const EVERY: Duration = Duration::from_millis(100);

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::server::preflight::compose;
 use holdfast_config::{Config, UnitControl};
 use holdfast_system::processes::{Process, examples};
 use holdfast_system::{escape, mounts};
 
 use super::old_pbx::OldPbx;
 use super::users::{self, User};
+use crate::server::preflight::compose;
 
 /// Returns the lines of a warning that gives examples of such files, or no lines if there are none. `future` is the
 /// configuration after the migration. Units that are not critical are ignored.

@@ -7,17 +7,17 @@
 mod data;
 pub(crate) mod left_behind;
 pub(crate) mod named_files;
-pub mod old_pbx;
-pub mod ownership;
-pub mod projects;
-pub mod users;
+pub(crate) mod old_pbx;
+pub(crate) mod ownership;
+pub(crate) mod projects;
+pub(crate) mod users;
 
-pub use data::Data;
-pub use named_files::{Common, Need, is_shared};
+pub(crate) use data::Data;
+pub(crate) use named_files::{Common, is_shared};
 
 /// What this node's disk and configuration show about the directory that is to be migrated.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Facts {
+pub(crate) struct Facts {
     /// The directory holds something other than Holdfast's mount.
     pub has_old_data: bool,
     /// The configuration has units, so the cluster runs a PBX.
@@ -28,7 +28,7 @@ pub struct Facts {
 
 /// The part of a migration that comes next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// The old directory is still the valid copy, and must be imported.
     Import,
     Finished,
@@ -36,7 +36,7 @@ pub enum Stage {
 
 impl Facts {
     /// Returns the stage, or why the directory cannot be migrated.
-    pub fn stage(self) -> Result<Stage, &'static str> {
+    pub(crate) fn stage(self) -> Result<Stage, &'static str> {
         match (self.has_units, self.has_old_data, self.is_mount) {
             (true, false, true) => Ok(Stage::Finished),
             (true, _, _) => Err("the cluster has units already. Use `holdfast migrate --add` to add a directory"),

@@ -72,7 +72,7 @@ const IGNORED: [&str; 7] = [
 
 /// Returns true for a directory that the PBX shares with the rest of the server, and that must therefore not be
 /// replicated.
-pub fn is_shared(directory: &Path) -> bool {
+pub(crate) fn is_shared(directory: &Path) -> bool {
     let is_home = directory.parent() == Some(Path::new("/home"));
     is_home
         || SHARED.iter().any(|shared| directory == Path::new(shared))
@@ -80,14 +80,14 @@ pub fn is_shared(directory: &Path) -> bool {
 }
 
 /// What all servers have in common already: the replicated directories, and the paths that the units list.
-pub struct Common<'a> {
+pub(crate) struct Common<'a> {
     pub replicated: &'a [PathBuf],
     pub units: &'a [Unit],
 }
 
 /// How the servers can come to share a file.
 #[derive(Debug, Default, PartialEq)]
-pub struct Need {
+pub(crate) struct Need {
     /// The directory to replicate, if rule 3 allows one.
     pub directory: Option<PathBuf>,
     /// The paths to add to `compare` if no directory is replicated.
@@ -99,7 +99,7 @@ pub struct Need {
 impl Common<'_> {
     /// Returns what must be done so that every server has this file, or `None` if it needs nothing. `file` may also be
     /// a directory that the PBX reads.
-    pub fn need_of(&self, file: &Path) -> Option<Need> {
+    pub(crate) fn need_of(&self, file: &Path) -> Option<Need> {
         let steps = links::trace(file, &[]);
         let target = &steps.last()?.entry;
         if !target.exists() || IGNORED.iter().any(|tree| target.starts_with(tree)) {
@@ -117,7 +117,7 @@ impl Common<'_> {
     }
 
     /// Returns the paths that must exist on each server, and that no unit's `requires` has yet.
-    pub fn required(&self, named: &Directories) -> BTreeSet<PathBuf> {
+    pub(crate) fn required(&self, named: &Directories) -> BTreeSet<PathBuf> {
         let mut paths: BTreeSet<PathBuf> = named.required.iter().cloned().collect();
         paths.retain(|path| path.exists() && !self.is_replicated_or_local(path) && !self.requires(path));
         paths.extend(named.files.iter().filter_map(|file| self.need_of(file)?.required));

@@ -9,7 +9,6 @@ use std::io::{Read as _, Seek as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::server::comparison::{describe_image, with_engine};
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_cluster::server::services::{self, FREEPBX, properties, with_triggers};
 use holdfast_cluster::server::{ANSWER_WITHIN, output, run};
@@ -21,6 +20,7 @@ use holdfast_system::{Limit, Program, docker, escape, systemctl};
 use serde::{Deserialize, Serialize};
 
 use super::users::{self, User};
+use crate::server::comparison::{describe_image, with_engine};
 
 /// The names of the programs that run outside FreePBX's service after `fwconsole restart`. Stopping that service still
 /// stops them.
@@ -44,7 +44,7 @@ pub(crate) fn run_within(words: &[String], within: Duration) -> Result<()> {
 }
 
 /// Concatenates two lists of words into one command.
-pub fn command(first: &[impl AsRef<str>], rest: impl IntoIterator<Item = impl AsRef<str>>) -> Command {
+pub(crate) fn command(first: &[impl AsRef<str>], rest: impl IntoIterator<Item = impl AsRef<str>>) -> Command {
     let rest = rest.into_iter().map(|word| word.as_ref().to_owned());
     first.iter().map(|word| word.as_ref().to_owned()).chain(rest).collect()
 }
@@ -55,7 +55,7 @@ pub(crate) fn words_of(words: &[impl AsRef<str>]) -> Result<Vec<String>> {
 }
 
 /// Returns the commands that stop the units, the last unit first.
-pub fn stop_commands(units: &[Unit]) -> Result<Vec<Vec<String>>> {
+pub(crate) fn stop_commands(units: &[Unit]) -> Result<Vec<Vec<String>>> {
     let stop = |unit: &Unit| match &unit.control {
         UnitControl::Systemd { unit } => Ok(command(&["systemctl", "stop"], with_triggers(unit)?)),
         UnitControl::Compose(compose) => {
@@ -90,7 +90,7 @@ fn compose_command(compose: &Compose) -> Result<Command> {
 
 /// Returns a command that runs the operator's shell line with the present working directory and `PATH`, even if another
 /// process, such as one that the daemon starts, runs it later.
-pub fn shell(line: &str) -> Result<Command> {
+pub(crate) fn shell(line: &str) -> Result<Command> {
     let directory = std::env::current_dir().context("reading the working directory")?;
     let mut words = command(&["env", "-C"], [directory.to_string_lossy()]);
     words.extend(std::env::var("PATH").map(|path| format!("PATH={path}")));

@@ -15,7 +15,7 @@ use holdfast_system::processes::Process;
 /// Returns the ids of the users other than root as which the units' services run. `named` has the users that the
 /// profile lists. If it lists any, the running processes do not count, because a PBX may choose its user by a setting
 /// that this user can edit.
-pub fn users(units: &[Unit], named: &[&str]) -> BTreeSet<u32> {
+pub(crate) fn users(units: &[Unit], named: &[&str]) -> BTreeSet<u32> {
     let mut users = BTreeSet::new();
     for service in services::of(units) {
         let mut names = properties(service, "User").unwrap_or_default();
@@ -36,7 +36,7 @@ pub fn users(units: &[Unit], named: &[&str]) -> BTreeSet<u32> {
 /// Returns true if the directory, with its links resolved, lies in one of the profile's `places` or belongs to one of
 /// `users`. For a directory that does not exist yet, the owner of its nearest existing ancestor counts. A path with
 /// `..` is never accepted.
-pub fn is_of_pbx(directory: &Path, places: &[&str], users: &BTreeSet<u32>) -> bool {
+pub(crate) fn is_of_pbx(directory: &Path, places: &[&str], users: &BTreeSet<u32>) -> bool {
     let Ok(real) = holdfast_system::safe_path::resolve(directory) else {
         return false;
     };

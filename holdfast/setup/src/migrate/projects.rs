@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use crate::server::comparison::with_engine;
 use anyhow::Result;
 use holdfast_cluster::server::output;
 use holdfast_config::{Unit, UnitControl};
@@ -11,10 +10,11 @@ use toml::Value;
 
 use super::old_pbx::{command, compose_words, words_of};
 use super::users;
+use crate::server::comparison::with_engine;
 
 /// Returns the compose file of each other project that uses the directories, with a `[[unit]]` table for that project.
 /// The migration's guards report any other process that uses them.
-pub fn others(units: &[Unit], directories: &[PathBuf]) -> Result<BTreeMap<PathBuf, String>> {
+pub(crate) fn others(units: &[Unit], directories: &[PathBuf]) -> Result<BTreeMap<PathBuf, String>> {
     let mut containers = BTreeSet::new();
     let mut found = BTreeMap::new();
     for directory in directories.iter().filter(|directory| directory.is_dir()) {

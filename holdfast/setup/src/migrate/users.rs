@@ -15,14 +15,14 @@ use holdfast_system::escape;
 use holdfast_system::processes::{Cgroups, Process};
 
 /// A process that uses a directory. It is not a user account.
-pub struct User {
+pub(crate) struct User {
     pub program: String,
     pub process: Process,
     groups: Cgroups,
 }
 
 impl User {
-    pub fn new(process: Process) -> Self {
+    pub(crate) fn new(process: Process) -> Self {
         Self {
             program: process.program(),
             groups: process.cgroups(),
@@ -34,7 +34,7 @@ impl User {
         self.groups.contains(service)
     }
 
-    pub fn service(&self) -> Option<&str> {
+    pub(crate) fn service(&self) -> Option<&str> {
         self.groups.service()
     }
 
@@ -152,7 +152,7 @@ fn examine(process: &Path, tree: &Tree<'_>, host: &[Mount]) -> io::Result<Option
 }
 
 /// Returns all processes that use the directory.
-pub fn of(directory: &Path) -> Result<Vec<User>> {
+pub(crate) fn of(directory: &Path) -> Result<Vec<User>> {
     let reading = |path: &Path| format!("reading {}", escape::path(path));
     let directory = directory.canonicalize().with_context(|| reading(directory))?;
     let host = mounts::read(Path::new("/proc/self")).context("reading /proc/self/mountinfo")?;

@@ -3,9 +3,11 @@
 
 use std::ffi::OsString;
 
-use crate::server::migration;
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_cluster::procedure::job;
+use holdfast_cluster::client::outcome::State;
+use holdfast_cluster::procedure::runner::{Action, Check, Procedure, Step};
+use holdfast_cluster::procedure::session::Session;
+use holdfast_cluster::procedure::{Context, Ended, job};
 use holdfast_cluster::server::backup_key;
 use holdfast_health::status::Owner;
 use holdfast_proto::control::SharedFile;
@@ -14,14 +16,11 @@ use serde::{Deserialize, Serialize};
 
 use super::setup;
 use crate::install;
-use holdfast_cluster::client::outcome::State;
-use holdfast_cluster::procedure::runner::{Action, Check, Procedure, Step};
-use holdfast_cluster::procedure::session::Session;
-use holdfast_cluster::procedure::{Context, Ended};
+use crate::server::migration;
 
 pub const NAME: &str = "join";
 /// This file next to the configuration lets the machine repeat its requests until it has started.
-pub const KEY_FILE: &str = "join.key";
+pub(crate) const KEY_FILE: &str = "join.key";
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct Job {

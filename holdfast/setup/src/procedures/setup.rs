@@ -5,11 +5,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
+use holdfast_cluster::client::nodes::Nodes;
+use holdfast_cluster::client::outcome::{State, Waiter};
 use holdfast_cluster::procedure::files::Request;
-use holdfast_cluster::procedure::job;
-use holdfast_health::status::Owner;
+use holdfast_cluster::procedure::record::Record;
+use holdfast_cluster::procedure::runner::{Action, Check, Procedure, Step};
+use holdfast_cluster::procedure::session::Session;
+use holdfast_cluster::procedure::{Context, Ended, cluster, job};
+use holdfast_cluster::server::files;
 use holdfast_health::status::view::Cluster;
-use holdfast_health::status::words;
+use holdfast_health::status::{Owner, words};
 use holdfast_proto::control::SharedFile;
 use holdfast_system::clock::Clock;
 use serde::{Deserialize, Serialize};
@@ -17,13 +22,6 @@ use serde::{Deserialize, Serialize};
 use crate::authority::Authority;
 use crate::enrolment::Server;
 use crate::install;
-use holdfast_cluster::client::nodes::Nodes;
-use holdfast_cluster::client::outcome::{State, Waiter};
-use holdfast_cluster::procedure::record::Record;
-use holdfast_cluster::procedure::runner::{Action, Check, Procedure, Step};
-use holdfast_cluster::procedure::session::Session;
-use holdfast_cluster::procedure::{Context, Ended, cluster};
-use holdfast_cluster::server::files;
 
 pub const NAME: &str = "setup";
 /// How long to wait until all nodes are ready. The first start of a profile's PBX creates its database.

@@ -9,7 +9,7 @@ use holdfast_config::assignments;
 use holdfast_system::directories::entries;
 
 /// Where certbot keeps its files unless it is told otherwise.
-pub const CERTBOT: &str = "/etc/letsencrypt";
+pub(crate) const CERTBOT: &str = "/etc/letsencrypt";
 /// Only this much of a file is read. A certificate with its chain and its key is much smaller.
 const READ_BYTES_MAX: u64 = 64 << 10;
 

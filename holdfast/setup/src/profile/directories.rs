@@ -19,7 +19,7 @@ const ODBC_DRIVERS: &str = "/etc/odbcinst.ini";
 
 /// The paths that a profile's commands have found.
 #[derive(Clone, Debug, Default)]
-pub struct Directories {
+pub(crate) struct Directories {
     /// The directories to replicate. They need not exist yet.
     pub replicated: Vec<PathBuf>,
     /// The classes of those replicated directories that do not have the default class.

@@ -30,7 +30,7 @@ path = "{mnt}"
 impl Profile {
     /// Fails if the profile's units are invalid in any configuration. A built-in profile always passes, because tests
     /// check those.
-    pub fn check_units(&self) -> Result<()> {
+    pub(crate) fn check_units(&self) -> Result<()> {
         let Some(directory) = &self.own_layer().directory else {
             return Ok(());
         };

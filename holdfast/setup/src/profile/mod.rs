@@ -12,7 +12,7 @@ mod odbc;
 #[cfg(test)]
 mod tests;
 pub(crate) mod units;
-pub mod update;
+pub(crate) mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -26,8 +26,8 @@ use holdfast_proto::control::SharedFile;
 use holdfast_system::escape;
 use serde::Deserialize;
 
-pub use self::dependencies::CERTBOT;
-pub use self::directories::Directories;
+pub(crate) use self::dependencies::CERTBOT;
+pub(crate) use self::directories::Directories;
 
 /// The most files that one profile names.
 const FILES_MAX: usize = 100;
@@ -73,7 +73,7 @@ struct Layer {
 }
 
 #[derive(Debug)]
-pub struct Profile {
+pub(crate) struct Profile {
     /// The profile itself comes last, after those that it extends.
     layers: Vec<Layer>,
     /// The cached result of the `directories_command`s. They take seconds, and a command needs the result several
@@ -152,7 +152,7 @@ impl Layer {
 
 impl Profile {
     /// Loads a built-in profile by its name, and any other from its directory.
-    pub fn load(source: &str) -> Result<Self> {
+    pub(crate) fn load(source: &str) -> Result<Self> {
         if !source.contains('/')
             && (built_in::ALL.iter().any(|(name, _)| *name == source) || !Path::new(source).is_dir())
         {
@@ -215,7 +215,7 @@ impl Profile {
     /// Loads a profile like `load`, for the PBX that is installed on this server. A built-in profile is replaced with
     /// one that extends it and recognizes this server, as `asterisk` is with `freepbx`. The same applies to the
     /// built-in base of an operator's profile. Fails if the server lacks the profile's PBX.
-    pub fn load_installed(source: &str) -> Result<Self> {
+    pub(crate) fn load_installed(source: &str) -> Result<Self> {
         Self::load_for_server(source, Path::exists)
     }
 
@@ -248,7 +248,7 @@ impl Profile {
     }
 
     /// Returns the built-in profile whose main unit runs the same service, Compose file or program as one of these.
-    pub fn of_units(units: &[Unit]) -> Option<Self> {
+    pub(crate) fn of_units(units: &[Unit]) -> Option<Self> {
         let matches_units = |profile: &Self| {
             let main = profile
                 .units_with(&units::assume_installed)
@@ -311,18 +311,18 @@ impl Profile {
             .find_map(|description| key(description).as_ref())
     }
 
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.own_layer().description.name
     }
 
-    pub fn mount(&self) -> PathBuf {
+    pub(crate) fn mount(&self) -> PathBuf {
         self.value(|description| &description.mount)
             .cloned()
             .unwrap_or("/srv/holdfast".into())
     }
 
     /// Returns true if the PBX cannot start with empty data, so that only `holdfast migrate` adds its units.
-    pub fn needs_migration(&self) -> bool {
+    pub(crate) fn needs_migration(&self) -> bool {
         self.value(|description| &description.needs_migration) != Some(&false)
     }
 
@@ -332,17 +332,17 @@ impl Profile {
     }
 
     /// Returns the first of the steps that `holdfast init` prints.
-    pub fn first_step(&self) -> Option<&str> {
+    pub(crate) fn first_step(&self) -> Option<&str> {
         self.value(|description| &description.first_step)
             .map(|text| text.trim())
     }
 
     /// Returns the note about this PBX that `holdfast migrate` prints.
-    pub fn note(&self) -> Option<&str> {
+    pub(crate) fn note(&self) -> Option<&str> {
         self.value(|description| &description.note).map(|text| text.trim())
     }
 
-    pub fn classes(&self) -> Vec<ClassRule> {
+    pub(crate) fn classes(&self) -> Vec<ClassRule> {
         let all: BTreeMap<_, _> = self
             .descriptions()
             .flat_map(|description| description.classes.clone())
@@ -356,7 +356,7 @@ impl Profile {
     }
 
     /// Returns the directories below which a migration replicates what it finds without a question, whoever owns it.
-    pub fn places(&self) -> Vec<&str> {
+    pub(crate) fn places(&self) -> Vec<&str> {
         self.descriptions()
             .flat_map(|description| &description.places)
             .map(String::as_str)
@@ -364,14 +364,14 @@ impl Profile {
     }
 
     /// Returns the users as which the PBX runs.
-    pub fn users(&self) -> Vec<&str> {
+    pub(crate) fn users(&self) -> Vec<&str> {
         self.descriptions()
             .flat_map(|description| &description.users)
             .map(String::as_str)
             .collect()
     }
 
-    pub fn has_placeholder(&self, placeholder: &str) -> bool {
+    pub(crate) fn has_placeholder(&self, placeholder: &str) -> bool {
         self.layers
             .iter()
             .flat_map(|layer| layer.files.values().chain([&layer.units]))
@@ -379,7 +379,7 @@ impl Profile {
     }
 
     /// Returns the files that each node needs, with paths relative to the configuration's directory.
-    pub fn files(&self, fill: &dyn Fn(&str) -> String) -> Vec<SharedFile> {
+    pub(crate) fn files(&self, fill: &dyn Fn(&str) -> String) -> Vec<SharedFile> {
         let mut all = BTreeMap::new();
         for layer in &self.layers {
             for name in &layer.description.files {
@@ -392,7 +392,7 @@ impl Profile {
 
     /// Returns the record that a cluster keeps of this profile: these `units` and the profile's files, with their
     /// placeholders filled in. `update` later compares with it, to tell the operator's changes from the profile's.
-    pub fn record(&self, units: &str, fill: &dyn Fn(&str) -> String) -> Record {
+    pub(crate) fn record(&self, units: &str, fill: &dyn Fn(&str) -> String) -> Record {
         let built_in = self.layers.iter().filter(|layer| layer.directory.is_none());
         let digests = built_in.filter_map(|layer| {
             let name = &layer.description.name;
@@ -414,12 +414,12 @@ impl Profile {
     }
 
     /// Returns the template of the `[[unit]]` tables, with the optional units that this server uses.
-    pub fn units(&self) -> Result<String> {
+    pub(crate) fn units(&self) -> Result<String> {
         units::without_unused_database(&self.units_with(&units::find_service)?)
     }
 
     /// Returns the template like `units`, but without any optional unit, so it does not depend on which services run.
-    pub fn required_units(&self) -> Result<String> {
+    pub(crate) fn required_units(&self) -> Result<String> {
         units::without_unused_database(&self.units_with(&|_| Ok(None))?)
     }
 
@@ -430,7 +430,7 @@ impl Profile {
 
     /// Returns what the layers' `directories_command`s find. They run only on the first successful call, and may ask
     /// the running PBX.
-    pub fn directories(&self) -> Result<Directories> {
+    pub(crate) fn directories(&self) -> Result<Directories> {
         if let Some(found) = self.found.get() {
             return Ok(found.clone());
         }

@@ -7,13 +7,14 @@
 
 use std::path::Path;
 
-use crate::server::databases::{self, MYSQL_DATA};
 use anyhow::{Context as _, Result, ensure};
 use holdfast_cluster::server::services;
 use holdfast_config::{Unit, UnitControl};
 use holdfast_health::status::words;
 use holdfast_system::systemctl;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table};
+
+use crate::server::databases::{self, MYSQL_DATA};
 
 /// The keys of a unit whose values are lists of paths. These are merged instead of replaced.
 pub(super) const PATH_LISTS: [&str; 5] = ["binds", "compare", "keep_local", "local_data", "requires"];

@@ -3,13 +3,13 @@
 
 use std::io::ErrorKind;
 
-use crate::server::preflight::network::{connect, is_local, networks};
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_cluster::client::block_on;
 use holdfast_config::{Config, Node, same_network};
 use holdfast_system::{escape, interfaces};
 
 use crate::install;
-use holdfast_cluster::client::block_on;
+use crate::server::preflight::network::{connect, is_local, networks};
 
 /// Fails unless this node can serve and no other host seems to. Returns warnings about machines that are still on.
 pub(super) fn check(config: &Config) -> Result<String> {

@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use holdfast_cluster::client::outcome::{State, Waiter};
+use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
+use holdfast_cluster::terminal::output::{complain, print};
 use holdfast_config::Config;
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::recovery::ConfirmRequest;
 use holdfast_proto::recovery::founding_client::FoundingClient;
 
 use super::ask_for_name;
-use holdfast_cluster::client::outcome::{State, Waiter};
-use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
-use holdfast_cluster::terminal::output::{complain, print};
 
 const ACTIVE_WITHIN: Duration = Duration::from_secs(20);
 
 /// Asks the operator, gives the daemon the confirmation, and waits for a node to become active.
-pub fn start_empty(config: &Config) -> Result<()> {
+pub(crate) fn start_empty(config: &Config) -> Result<()> {
     // A dry run first shows whether the daemon would refuse, before the operator is asked.
     block_on(confirm(config, true))?;
     complain(&format!(

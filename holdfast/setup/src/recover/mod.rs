@@ -29,7 +29,7 @@ use holdfast_system::escape;
 use rand::RngExt as _;
 use serde_json::{Value, json};
 
-pub use self::empty::start_empty;
+pub(crate) use self::empty::start_empty;
 pub use self::statement::describe_last_heard;
 use self::statement::{next_steps, others, statement};
 use crate::export::stopped_store::lock;
@@ -39,7 +39,7 @@ const RECORD: &str = "recovered.jsonl";
 
 /// Makes the cluster continue from this node's store. With `alone`, the node then serves without waiting for a
 /// peer. Without `force` or `alone`, this only explains what would be lost.
-pub fn continue_from_here(config: &Config, force: bool, alone: bool) -> Result<()> {
+pub(crate) fn continue_from_here(config: &Config, force: bool, alone: bool) -> Result<()> {
     let store = &config.store.path;
     let _store_lock = lock(store)?;
     let warnings = if alone {

@@ -1,6 +1,5 @@
 //! The texts that the operator sees before and after `holdfast recover`.
 
-use crate::server::last_heard::LastHeard;
 use holdfast_cluster::server::paths::path;
 use holdfast_config::Config;
 use holdfast_health::status::words;
@@ -15,6 +14,7 @@ use holdfast_system::escape;
 
 use super::Found;
 use crate::kept;
+use crate::server::last_heard::LastHeard;
 
 const FILES_NAMED: usize = 20;
 

@@ -6,14 +6,13 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use anyhow::{Context as _, Result};
+use holdfast_cluster::server::output;
 use holdfast_config::{Compose, Unit, UnitControl};
 use holdfast_health::status::requirements::differing_account;
 use holdfast_proto::control::Account;
 use holdfast_proto::setup::Image;
 use holdfast_system::docker::ImageContent;
 use holdfast_system::{accounts, escape};
-
-use holdfast_cluster::server::output;
 
 /// The limit on entries that are examined. The tree may have millions of files, so only its top is sampled, breadth
 /// first.
@@ -25,7 +24,7 @@ const FIRST_PERSON: u32 = 1000;
 
 /// Returns the owners of the directories, and the system accounts that own something in them. Root and ids without a
 /// name are left out.
-pub fn owners(directories: &[PathBuf]) -> Result<Vec<Account>> {
+pub(crate) fn owners(directories: &[PathBuf]) -> Result<Vec<Account>> {
     let (mut ids, mut left) = (BTreeSet::new(), ENTRIES_MAX);
     let mut pending = VecDeque::from_iter(directories.iter().map(|it| it.join(".")));
     while let Some(path) = pending.pop_front() {
@@ -76,7 +75,7 @@ pub(crate) fn compare_account(account: &Account, units: &[Unit], source: &str) -
 }
 
 /// Returns a command line that runs `program` against the Docker engine of this compose project.
-pub fn with_engine(compose: &Compose, program: &[&str]) -> Vec<String> {
+pub(crate) fn with_engine(compose: &Compose, program: &[&str]) -> Vec<String> {
     let socket = compose.docker_socket.iter();
     let prefix = socket.flat_map(|socket| ["env".to_owned(), format!("DOCKER_HOST=unix://{}", socket.display())]);
     prefix.chain(program.iter().map(|word| (*word).to_owned())).collect()
@@ -88,7 +87,7 @@ fn inspect(compose: &Compose, image: &str) -> Result<ImageContent> {
 }
 
 /// Describes an image on this server, so that another node can compare its own.
-pub fn describe_image(unit: &str, compose: &Compose, name: &str) -> Result<Image> {
+pub(crate) fn describe_image(unit: &str, compose: &Compose, name: &str) -> Result<Image> {
     let content = inspect(compose, name)?;
     Ok(Image {
         unit: unit.to_owned(),

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::paths::replicated_directories;
-use holdfast_config::{Config, assignments};
-use holdfast_system::escape;
-use holdfast_system::processes::Process;
-
 use holdfast_cluster::server::local_directories::list;
 use holdfast_cluster::server::output;
 use holdfast_cluster::server::services::{self, properties};
+use holdfast_config::{Config, assignments};
 use holdfast_system::directories::entries;
+use holdfast_system::escape;
+use holdfast_system::processes::Process;
 
-pub const MYSQL_DATA: &str = "/var/lib/mysql";
+use crate::paths::replicated_directories;
+
+pub(crate) const MYSQL_DATA: &str = "/var/lib/mysql";
 const MYSQL_SETTINGS: [&str; 3] = ["/etc/my.cnf", "/etc/my.cnf.d", "/etc/mysql"];
 /// The options that name a directory without which the database is incomplete.
 const MYSQL_DIRECTORIES: [&str; 6] = [
@@ -80,7 +80,7 @@ pub fn unreplicated(config: &Config) -> Vec<String> {
 }
 
 /// Returns true if a line of these settings has the address outside its comment.
-pub fn names_address(settings: &str, address: std::net::IpAddr) -> bool {
+pub(crate) fn names_address(settings: &str, address: std::net::IpAddr) -> bool {
     let lines = settings.lines().filter_map(|line| line.split(['#', ';']).next());
     let mut words = lines.flat_map(|line| line.split([' ', '\t', '=', ',', '"', '\'']));
     words.any(|word| word.parse() == Ok(address))

@@ -6,22 +6,22 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use holdfast_cluster::server::{SETTINGS_FILE, files};
 use holdfast_config::preflight::{self, Checked};
 use holdfast_config::{Config, Review, UnitControl};
 use holdfast_health::status::words;
 use holdfast_system::accounts::Account;
 use holdfast_system::escape;
 
-use holdfast_cluster::server::{SETTINGS_FILE, files};
-
-pub const ADVICE: &str = "Give that path to root with `chown root` and `chmod go-w`, or move the file elsewhere.";
+pub(crate) const ADVICE: &str =
+    "Give that path to root with `chown root` and `chmod go-w`, or move the file elsewhere.";
 /// Some files may be on the mount, which can hang.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 const LINKS_MAX: usize = 40;
 const STICKY: u32 = 0o1000;
 
 /// Returns a sentence for each file or directory through which another user could do that.
-pub fn find(review: &Review) -> Vec<String> {
+pub(crate) fn find(review: &Review) -> Vec<String> {
     let Some(config) = review.draft().cloned() else {
         return Vec::new();
     };

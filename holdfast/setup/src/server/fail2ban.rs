@@ -14,15 +14,15 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use crate::paths::replicated_directories;
 use anyhow::{Context as _, Result, ensure};
+use holdfast_cluster::server::{is_in_servers_network, mounts, output, shares_network};
 use holdfast_config::{Config, Vip, atomic_file};
 use holdfast_health::status::words;
+use holdfast_system::directories::entries;
 use holdfast_system::safe_path::RootedPath;
 use holdfast_system::{escape, systemctl};
 
-use holdfast_cluster::server::{is_in_servers_network, mounts, output, shares_network};
-use holdfast_system::directories::entries;
+use crate::paths::replicated_directories;
 
 const DIRECTORY: &str = "/etc/fail2ban";
 const CLIENT: &str = "fail2ban-client";

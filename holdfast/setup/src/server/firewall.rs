@@ -9,13 +9,13 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
+use holdfast_cluster::server::{ENROLMENT_PORT, is_in_servers_network, output, run};
 use holdfast_config::preflight::files::find_program;
 use holdfast_config::{Config, atomic_file, same_network};
 use holdfast_health::status::words;
 use holdfast_system::escape;
 
 use crate::server::preflight::network::interface_with;
-use holdfast_cluster::server::{ENROLMENT_PORT, is_in_servers_network, output, run};
 
 /// The name of the file that lists the admitted addresses.
 const ADMITTED: &str = "admitted";

@@ -7,7 +7,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_cluster::server::left::{MARKER, SERVICE, remove_service};
+use holdfast_cluster::server::left::{Left, MARKER, SERVICE, remove_service};
+use holdfast_cluster::server::local_directories::{self, binds};
+use holdfast_cluster::server::old_data::{aside, is_occupied};
+use holdfast_cluster::server::{is_in_servers_network, services};
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Config, Vip};
 use holdfast_fuse_mount::{occupant, unseal};
@@ -18,10 +21,6 @@ use rustix::fs::RenameFlags;
 use crate::server::firewall;
 use crate::server::preflight::network::find_vip_interface;
 use crate::server::prerequisites::PASSWORD_FILES;
-use holdfast_cluster::server::left::Left;
-use holdfast_cluster::server::local_directories::binds;
-use holdfast_cluster::server::old_data::{aside, is_occupied};
-use holdfast_cluster::server::{is_in_servers_network, local_directories, services};
 
 const OWN_SERVICES: [&str; 3] = ["holdfast-backup.service", "vip-agent.service", "holdfast.service"];
 const ADDRESS_SCRIPT: &str = "/usr/local/sbin/pbx-address";
@@ -62,20 +61,20 @@ pub fn mark(config: &Config, left: Left) -> Result<()> {
 }
 
 /// Stops and disables Holdfast's services, detaches its mounts, and removes its empty mount points.
-pub fn stop_holdfast(config: &Config) -> Result<()> {
+pub(crate) fn stop_holdfast(config: &Config) -> Result<()> {
     services::disable(OWN_SERVICES)?;
     crate::server::fail2ban::keep_only_logs()?;
     remove_mounts(config)
 }
 
 /// Does what `stop_holdfast` does, but leaves the slow `disable_holdfast` for later. The marker keeps the services down.
-pub fn halt_holdfast(config: &Config) -> Result<()> {
+pub(crate) fn halt_holdfast(config: &Config) -> Result<()> {
     let all = ["holdfast-backup.timer"].into_iter().chain(OWN_SERVICES);
     systemctl::control(&["stop"], &Vec::from_iter(all.filter(|it| services::exists(it))))?;
     remove_mounts(config)
 }
 
-pub fn disable_holdfast() -> Result<()> {
+pub(crate) fn disable_holdfast() -> Result<()> {
     services::disable(OWN_SERVICES)?;
     crate::server::fail2ban::remove_settings()
 }
@@ -104,7 +103,7 @@ fn rename(from: &Path, to: &Path) -> Result<()> {
 
 /// Takes a standby out of the cluster. The server gets back the directories that it had before Holdfast, and its PBX
 /// stays disabled.
-pub fn retire_standby(config: &Config) -> Result<()> {
+pub(crate) fn retire_standby(config: &Config) -> Result<()> {
     mark(config, Left::AsStandby)?;
     stop_holdfast(config)?;
     crate::server::jobs::release(config, Left::AsStandby)?;
@@ -134,7 +133,7 @@ pub fn retire_standby(config: &Config) -> Result<()> {
 }
 
 /// Returns the names under which `place` keeps what a directory held while the node was a standby.
-pub fn replaced_names(directory: &Path) -> impl Iterator<Item = PathBuf> {
+pub(crate) fn replaced_names(directory: &Path) -> impl Iterator<Item = PathBuf> {
     (1..).map(move |number: u32| format!("{}.standby-{number}", directory.display()).into())
 }
 
@@ -186,7 +185,7 @@ pub fn addresses(config: &Config) -> Result<Vec<String>> {
 }
 
 /// Installs a service that assigns the `addresses` to this server, now and at every boot.
-pub fn keep_addresses(config: &Config, addresses: &[String]) -> Result<()> {
+pub(crate) fn keep_addresses(config: &Config, addresses: &[String]) -> Result<()> {
     write_address_service(config, addresses)?;
     systemctl::run(&["enable", services::ADDRESS])?;
     services::sync()?;
@@ -194,7 +193,7 @@ pub fn keep_addresses(config: &Config, addresses: &[String]) -> Result<()> {
 }
 
 /// Writes the service of `keep_addresses`, but neither enables nor starts it.
-pub fn write_address_service(config: &Config, addresses: &[String]) -> Result<()> {
+pub(crate) fn write_address_service(config: &Config, addresses: &[String]) -> Result<()> {
     let (arguments, before) = (
         addresses.join(" "),
         Vec::from_iter(services::of(&config.units)).join(" "),

@@ -11,18 +11,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_cluster::server::local_directories::{self, binds};
+use holdfast_cluster::server::old_data::{aside, is_occupied, is_vacated, set_aside};
+use holdfast_cluster::server::{files, mounts, profiles, services};
 use holdfast_config::{Config, Unit, UnitControl, assignments, edit, preflight, text};
 use holdfast_fuse_mount::occupant;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_proto::software::ImageRequest;
+use holdfast_system::directories::entries;
 use holdfast_system::escape;
 
 use super::comparison;
 use crate::server::preflight::network::{find_vip_interface, interface_with};
-use holdfast_cluster::server::local_directories::binds;
-use holdfast_cluster::server::old_data::{aside, is_occupied, is_vacated, set_aside};
-use holdfast_cluster::server::{files, local_directories, mounts, profiles, services};
-use holdfast_system::directories::entries;
 
 /// Returns the units that this node will run.
 fn own_units<'a>(running: &Config, future: &'a Config) -> &'a [Unit] {

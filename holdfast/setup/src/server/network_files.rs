@@ -13,7 +13,7 @@ use holdfast_config::assignments;
 
 use self::edit::{Format, assigns};
 pub(crate) use self::reload::is_remembered;
-pub use self::removal::{editable_files, remove_vips};
+pub(crate) use self::removal::{editable_files, remove_vips};
 use holdfast_cluster::server::{output, shell_line};
 use holdfast_system::directories::entries;
 
@@ -33,7 +33,7 @@ fn with_extension(directory: &Path, extension: &'static str) -> impl Iterator<It
 }
 
 /// Returns the files that give this server the address.
-pub fn with_address(address: IpAddr) -> Vec<PathBuf> {
+pub(crate) fn with_address(address: IpAddr) -> Vec<PathBuf> {
     assigning(address).into_iter().map(|(_, file)| file).collect()
 }
 
@@ -76,7 +76,7 @@ fn last_netplan_name(files: impl Iterator<Item = PathBuf>) -> String {
 }
 
 /// Returns the shell commands that add `new` next to the address `present`, now and at every boot.
-pub fn commands_to_add(present: IpAddr, new: &str) -> Result<Vec<String>> {
+pub(crate) fn commands_to_add(present: IpAddr, new: &str) -> Result<Vec<String>> {
     let shown = output(&["ip", "-oneline", "address", "show", "to", &present.to_string()])?;
     let [index, interface, family, address, ..] = Vec::from_iter(shown.split_whitespace())[..] else {
         bail!("no interface has {present}")

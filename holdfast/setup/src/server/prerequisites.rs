@@ -5,26 +5,26 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use holdfast_cluster::server::file_copy::tree;
+use holdfast_cluster::server::old_data::aside;
+use holdfast_cluster::server::{output, run};
 use holdfast_config::{Config, Unit, UnitControl};
 use holdfast_health::status::words;
 use holdfast_proto::setup::Equipment;
 use holdfast_proto::software::Tree;
+use holdfast_system::directories::entries;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 
 use crate::server::firewall::{self, Firewall};
 use crate::server::jobs::FUSIONPBX_JOBS;
-use holdfast_cluster::server::file_copy::tree;
-use holdfast_cluster::server::old_data::aside;
-use holdfast_cluster::server::{output, run};
-use holdfast_system::directories::entries;
 
 const SERVICES: &str = "/etc/firewalld/services";
 /// An existing firewalld zone is never replaced, because it may be what lets the operator or the other nodes connect.
 const ZONES: &str = "/etc/firewalld/zones";
 const PORTSIP: &str = "/opt/portsip";
 /// Each installation of FreePBX has its own password for the database in this file.
-pub const FREEPBX_SETTINGS: &str = "/etc/freepbx.conf";
+pub(crate) const FREEPBX_SETTINGS: &str = "/etc/freepbx.conf";
 const FREEPBX_OLD_SETTINGS: &str = "/etc/amportal.conf";
 /// The files with a PBX's database password. A server needs its own versions while it has its own database, and again
 /// after `holdfast leave`.

@@ -5,16 +5,16 @@
 use std::net::IpAddr;
 
 use anyhow::Result;
+use holdfast_cluster::server::is_in_servers_network;
 use holdfast_config::{Config, Vip};
 use holdfast_health::catalog::{Kind, Problem};
 use holdfast_system::{escape, interfaces};
 
 use crate::server::fail2ban::{Fail2ban, Jails};
 use crate::server::{firewall, network_files};
-use holdfast_cluster::server::is_in_servers_network;
 
 /// Examines this server, and returns a problem for each setting that must change.
-pub fn of_server(config: &Config) -> Vec<Problem> {
+pub(crate) fn of_server(config: &Config) -> Vec<Problem> {
     let mut found = with_jails(config, &Fail2ban::find().map_or(Ok(Jails::default()), |it| it.jails()));
     // Status does not show the remaining problems, so they have no id.
     let mut add = |what: String, advice: String| found.push(Problem::new(Kind::Unclassified, what).advise(advice));
@@ -46,7 +46,7 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
 }
 
 /// Returns true if the interface with this address has no other of its family, apart from link-local IPv6 addresses.
-pub fn is_only_address(own: IpAddr) -> bool {
+pub(crate) fn is_only_address(own: IpAddr) -> bool {
     let is_candidate = |address: &&IpAddr| match address {
         IpAddr::V4(_) => own.is_ipv4(),
         IpAddr::V6(address) => own.is_ipv6() && !address.is_unicast_link_local(),
@@ -57,7 +57,7 @@ pub fn is_only_address(own: IpAddr) -> bool {
 
 /// Guesses whether phones use the address. Returns true if `is_only_address` holds for it, and a program has a socket
 /// on one of the usual SIP ports, at any address.
-pub fn is_used_by_phones(own: IpAddr) -> bool {
+pub(crate) fn is_used_by_phones(own: IpAddr) -> bool {
     // The second column is the local address and port in hexadecimal, as in `0: 00000000:13C4 00000000:0000 07 …`.
     let port = |line: &str| u16::from_str_radix(line.split_whitespace().nth(1)?.rsplit(':').next()?, 16).ok();
     let tables = ["udp", "udp6", "tcp", "tcp6"]

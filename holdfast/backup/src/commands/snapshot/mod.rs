@@ -1,17 +1,18 @@
 //! `holdfast snapshot`: read-only views of the file system, which this node's daemon takes and mounts.
 
-pub mod run;
+pub(crate) mod run;
 
 use std::future::Future;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::snapshot::check_name;
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets};
 use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
 use holdfast_cluster::error::{Error, Result};
+use holdfast_cluster::terminal::output;
+use holdfast_cluster::terminal::target::{Target, block_on};
 use holdfast_health::status::snapshot::{is_readable, state};
 use holdfast_health::status::{snapshot_json, words};
 use holdfast_monitoring::events::time;
@@ -23,8 +24,7 @@ use holdfast_system::escape::printable;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
-use holdfast_cluster::terminal::output;
-use holdfast_cluster::terminal::target::{Target, block_on};
+use crate::snapshot::check_name;
 
 const NO_SNAPSHOT: Error = Error::Incomplete("the snapshot");
 /// The exit code of `run` for a failure of its own, as in `env` and `timeout`.

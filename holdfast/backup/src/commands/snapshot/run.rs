@@ -10,6 +10,7 @@ use std::process::{ExitCode, ExitStatus};
 use clap::Args;
 use holdfast_cluster::client::ANSWER_WITHIN;
 use holdfast_cluster::error::Result;
+use holdfast_cluster::terminal::target::{Target, block_on};
 use holdfast_proto::control::Snapshot;
 use holdfast_proto::snapshot::create_event::Event;
 use holdfast_proto::snapshot::{CreateEvent, CreateRequest, DeleteRequest, Ready};
@@ -21,7 +22,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use tonic::Streaming;
 
 use super::{Client, NO_SNAPSHOT, RUN_FAILED, complain};
-use holdfast_cluster::terminal::target::{Target, block_on};
 
 const CANNOT_EXECUTE: u8 = 126;
 const NOT_FOUND: u8 = 127;

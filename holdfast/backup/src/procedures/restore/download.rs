@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_cluster::procedure::Context;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_recordings::deletions::KEPT_FOR_MS;
 use holdfast_system::clock::unix_ms;
@@ -13,7 +14,6 @@ use holdfast_system::safe_path::RootedPath;
 use crate::restic::deleted::Filter;
 use crate::restic::{self, Backup, Repository};
 use crate::restore::Rules;
-use holdfast_cluster::procedure::Context;
 
 pub(crate) struct Download<'a> {
     pub repository: &'a Repository,

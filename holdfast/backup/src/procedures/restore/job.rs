@@ -10,7 +10,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use holdfast_cluster::procedure::job;
+use holdfast_cluster::client::block_on;
+use holdfast_cluster::procedure::runner::{Action, Superseded};
+use holdfast_cluster::procedure::{Context, job};
 use holdfast_cluster::server::SETTINGS_FILE;
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_health::status::Owner;
@@ -26,9 +28,6 @@ use crate::restic::deleted::Filter;
 use crate::restic::{Repository, Site, check_room, checksums};
 use crate::restore::marker::{Marker, active_here, lock, name_by_time};
 use crate::restore::{Comparison, Rules, SavedClasses, WORK_DIR};
-use holdfast_cluster::client::block_on;
-use holdfast_cluster::procedure::Context;
-use holdfast_cluster::procedure::runner::{Action, Superseded};
 
 const RECORDED_WITHIN: Duration = Duration::from_secs(20);
 #[derive(Serialize, Deserialize)]

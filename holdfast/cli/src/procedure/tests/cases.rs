@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use holdfast_health::status::Key;
-use serde_json::json;
-
-use super::model::{Model, NAMES};
-use holdfast_backup::procedures::restore::Begins;
-use holdfast_backup::procedures::{backups, restore};
+use holdfast_backup::procedures::backups;
+use holdfast_backup::procedures::restore::{self, Begins};
 use holdfast_cluster::procedure::drill::Tour;
 use holdfast_cluster::procedure::runner::Procedure;
 use holdfast_cluster::procedure::{restart, upgrade};
+use holdfast_health::status::Key;
 use holdfast_setup::procedures::{join, leave, migrate, setup, update};
+use serde_json::json;
+
+use super::model::{Model, NAMES};
 
 pub(super) struct Case {
     pub name: &'static str,

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use holdfast_cluster::procedure::files::Request;
+use holdfast_cluster::procedure::runner::hang::{Interruption, interruption};
+use holdfast_cluster::procedure::runner::{Action, Procedure};
 use holdfast_health::status::{Key, leaving_node};
 
 use super::model::{Model, NAMES};
-use holdfast_cluster::procedure::runner::hang::{Interruption, interruption};
-use holdfast_cluster::procedure::runner::{Action, Procedure};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Moment {

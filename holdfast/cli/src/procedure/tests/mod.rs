@@ -12,13 +12,13 @@ mod released;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use holdfast_backup::procedures::restore::Begins;
+use holdfast_cluster::procedure::runner::{Action, Check, Effect, Outcome, Procedure, Runner, obstacles};
 use holdfast_health::status::Key;
 
 use self::cases::{Case, case, cases, migration, restore, serving_cluster};
 use self::faults::{Command, Death, Fault, Moment};
 use self::model::Model;
-use holdfast_backup::procedures::restore::Begins;
-use holdfast_cluster::procedure::runner::{Action, Check, Effect, Outcome, Procedure, Runner, obstacles};
 
 /// The result of a trial. An error says which promise was broken.
 type Promise = Result<(), &'static str>;

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use holdfast_cluster::client::outcome::State;
+use holdfast_cluster::procedure::drill::Tour;
 use holdfast_cluster::procedure::files::Request;
+use holdfast_cluster::procedure::runner::{Action, Check, KnownEnd, Procedure, Superseded, System};
 use holdfast_health::status::{End, Key, Owner};
 use holdfast_proto::control::{Order, Orders};
 
 use super::faults::{Fault, Moment};
-use holdfast_cluster::client::outcome::State;
-use holdfast_cluster::procedure::drill::Tour;
-use holdfast_cluster::procedure::runner::{Action, Check, KnownEnd, Procedure, Superseded, System};
 
 pub(super) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 

@@ -6,14 +6,14 @@ mod text;
 
 use std::path::PathBuf;
 
-use crate::client::Daemon;
-use crate::client::classes::{apply_below, explain, set};
-use crate::error::{Error, Result};
 use clap::{Args, Subcommand};
 use holdfast_proto::control::Classes as Listed;
 use holdfast_system::escape;
 use holdfast_system::safe_path::{RootedPath, resolve};
 
+use crate::client::Daemon;
+use crate::client::classes::{apply_below, explain, set};
+use crate::error::{Error, Result};
 use crate::terminal::output;
 use crate::terminal::target::{Target, block_on};
 

@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::Path;
 
-use crate::client::classes::{CLASS, explain};
-use crate::error::Result;
 use holdfast_proto::control::Classes;
 use holdfast_system::escape;
 
 use super::text;
+use crate::client::classes::{CLASS, explain};
+use crate::error::Result;
 
 const SEAL: &str = "holdfast.seal";
 

@@ -6,14 +6,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::client;
-use crate::client::outcome::POLL;
-use crate::error::{Error, Result};
 use holdfast_health::status::absence::{Absence, Obstacle, Outlook};
 use holdfast_health::status::view::Cluster;
 use holdfast_system::escape::printable;
 use tokio::time::{Instant, sleep};
 
+use crate::client;
+use crate::client::outcome::POLL;
+use crate::error::{Error, Result};
 use crate::terminal::output::say;
 
 /// How long the command waits for a catch-up, unless `--timeout` says otherwise.

@@ -6,9 +6,6 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::client::local_files::LocalFiles;
-use crate::client::nodes::Nodes;
-use crate::server::local_changes::full_path;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use holdfast_health::status::words::count;
@@ -17,7 +14,10 @@ use holdfast_proto::local_files::change::Replicated;
 use holdfast_system::escape;
 
 use super::sync::{load_config, show_difference};
+use crate::client::local_files::LocalFiles;
+use crate::client::nodes::Nodes;
 use crate::server::file_copy::Replaced;
+use crate::server::local_changes::full_path;
 use crate::terminal::output::say;
 use crate::terminal::question;
 use crate::terminal::target::Target;

@@ -3,11 +3,6 @@
 
 use std::time::Duration;
 
-use crate::client::Daemon;
-use crate::client::idle::Interrupts;
-use crate::client::outcome::{State, Waiter};
-use crate::client::pbx::{obstacle_to_start_of, surveyed_status};
-use crate::error::{Error, Result};
 use holdfast_health::status::Key;
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::UnitState;
@@ -15,7 +10,12 @@ use holdfast_proto::control::{AgentReport, UnitStatus};
 use holdfast_system::escape::printable;
 
 use super::{check_images, give};
+use crate::client::Daemon;
+use crate::client::idle::Interrupts;
+use crate::client::outcome::{State, Waiter};
+use crate::client::pbx::{obstacle_to_start_of, surveyed_status};
 use crate::commands::idle::WhenIdle;
+use crate::error::{Error, Result};
 use crate::terminal::output::say;
 use crate::terminal::target::Target;
 

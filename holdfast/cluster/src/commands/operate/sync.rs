@@ -8,10 +8,6 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use crate::client::Daemon;
-use crate::client::nodes::Nodes;
-use crate::client::pbx::surveyed_status;
-use crate::server::ANSWER_WITHIN;
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use holdfast_config::redact::Redactor;
@@ -21,7 +17,11 @@ use holdfast_proto::software::{Entry, Files, Tree};
 use holdfast_system::{Limit, Program, escape};
 
 use super::reachable;
+use crate::client::Daemon;
+use crate::client::nodes::Nodes;
+use crate::client::pbx::surveyed_status;
 use crate::commands::screen;
+use crate::server::ANSWER_WITHIN;
 use crate::server::file_copy::tree::{has_same_readers, is_equal};
 use crate::terminal::output::say;
 use crate::terminal::question;

@@ -5,9 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::client::Daemon;
-use crate::error::{Error, Result};
-use crate::procedure::upgrade::{self, accept};
 use clap::Args;
 use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::Key;
@@ -16,7 +13,10 @@ use holdfast_proto::control::ClusterStatus;
 use holdfast_system::escape::printable;
 
 use super::{active_agent, reachable, start};
+use crate::client::Daemon;
 use crate::commands::screen::{Flags, Screen};
+use crate::error::{Error, Result};
+use crate::procedure::upgrade::{self, accept};
 use crate::terminal::output::say;
 use crate::terminal::target::Target;
 

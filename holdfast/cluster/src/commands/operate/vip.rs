@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use crate::client;
-use crate::client::outcome::{State, Waiter};
 use anyhow::{Result, ensure};
 use clap::Subcommand;
 use holdfast_health::catalog::{Kind, Problem};
@@ -12,6 +10,8 @@ use holdfast_health::status::view::Cluster;
 use holdfast_proto::control::AgentReport;
 
 use super::{active_agent, give};
+use crate::client;
+use crate::client::outcome::{State, Waiter};
 use crate::terminal::output::say;
 use crate::terminal::target::{self, Target};
 

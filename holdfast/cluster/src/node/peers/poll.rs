@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::cadence::next_turn;
 use holdfast_config::version;
 use holdfast_health::catalog::{Finding, Findings};
 use holdfast_health::placement::{Facts, Node};
@@ -20,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::Client;
+use crate::node::cadence::next_turn;
 use crate::node::local::LocalNode;
 
 /// How long an operator's command waits for the peers' answers.

@@ -17,7 +17,6 @@ mod takeover;
 
 use std::time::Duration;
 
-use crate::procedure::files::Request;
 use anyhow::{Result, anyhow};
 
 use self::next::{Next, Observation, next};
@@ -25,6 +24,7 @@ pub use self::step::{Action, Check, Effect, Mark, Procedure, Step};
 pub use self::takeover::KnownEnd;
 use self::takeover::Takeover;
 use crate::client::outcome::{State, Waiter};
+use crate::procedure::files::Request;
 
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// The operator is told about a wait for a guard only after this long, and at most once in this interval.

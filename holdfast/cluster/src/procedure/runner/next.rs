@@ -6,9 +6,8 @@
 //! 3. After that point, nothing is undone. An abort gives up the remaining steps, but never while the procedure keeps
 //!    the PBX down.
 
-use crate::procedure::files::Request;
-
 use super::step::{Mark, Step};
+use crate::procedure::files::Request;
 
 /// What the runner has observed before it chooses a step.
 pub(super) struct Observation {

@@ -382,7 +382,7 @@ impl Procedure {
     }
 
     /// Returns true if a step that interrupts calls has begun and has not been undone.
-    pub fn has_interrupted(&self) -> bool {
+    pub(crate) fn has_interrupted(&self) -> bool {
         self.begun().any(Step::interrupts)
     }
 

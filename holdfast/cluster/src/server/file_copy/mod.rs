@@ -26,7 +26,7 @@ const ACL_GROUP: u8 = 4;
 /// Returns the owner, type and mode that a copy must get, so that it is no more open than this file.
 ///
 /// With an ACL, the mode's bits for the group are only a mask. They are replaced by what the group really may do.
-pub fn access_of(file: &RootedPath) -> io::Result<Access> {
+pub(crate) fn access_of(file: &RootedPath) -> io::Result<Access> {
     let node = file.node()?;
     let (found, acl) = (node.metadata()?, node.attribute(ACL).ok().flatten().unwrap_or_default());
     let entries = acl.get(4..).unwrap_or_default().as_chunks::<8>().0;
@@ -55,7 +55,7 @@ fn ancestors(file: &RootedPath) -> impl Iterator<Item = RootedPath> {
 }
 
 /// Describes the directories between a file and its root, the nearest first.
-pub fn access_of_parents(file: &RootedPath) -> io::Result<Vec<Access>> {
+pub(crate) fn access_of_parents(file: &RootedPath) -> io::Result<Vec<Access>> {
     ancestors(file).map(|it| access_of(&it)).collect()
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn is_public(directories: &[Access]) -> bool {
 
 /// Creates the missing directories above a copy like the `parents` of its original. It fails if every user could reach
 /// the copy, but not the original.
-pub fn prepare_parents(copy: &RootedPath, parents: &[Access]) -> io::Result<()> {
+pub(crate) fn prepare_parents(copy: &RootedPath, parents: &[Access]) -> io::Result<()> {
     let depth = |path: &RootedPath| path.relative().components().count();
     let Some(parent) = copy.parent() else { return Ok(()) };
     parent.create_directories(&mut |new| match parents.get(depth(&parent) - depth(new)) {

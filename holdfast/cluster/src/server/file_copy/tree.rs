@@ -64,12 +64,12 @@ fn kind(entry: &Entry) -> FileType {
 
 /// Returns true if the two entries count as equal when the nodes compare their files. Owners and permissions are
 /// ignored.
-pub fn is_equal(one: &Entry, other: &Entry) -> bool {
+pub(crate) fn is_equal(one: &Entry, other: &Entry) -> bool {
     (&one.path, kind(one), &one.contents) == (&other.path, kind(other), &other.contents)
 }
 
 /// Returns true if the same users can read and run the two entries. The permissions of a link mean nothing.
-pub fn has_same_readers(one: &Entry, other: &Entry) -> bool {
+pub(crate) fn has_same_readers(one: &Entry, other: &Entry) -> bool {
     let describe = |entry: &Entry| readers::describe(entry.mode, entry.uid, entry.gid);
     kind(one) == FileType::Symlink || describe(one) == describe(other)
 }

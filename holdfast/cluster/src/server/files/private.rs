@@ -18,7 +18,7 @@ use crate::server::profiles::RECORD_FILE;
 /// Restricts the configuration `file` and the other such files, and returns those that it has changed or has failed to
 /// change. The secret files that the configuration names are not among them, because Holdfast refuses to use those
 /// while they are open.
-pub fn restrict(file: &Path) -> Vec<(PathBuf, io::Result<()>)> {
+pub(crate) fn restrict(file: &Path) -> Vec<(PathBuf, io::Result<()>)> {
     let settings = file.with_file_name(SETTINGS_FILE);
     let named = text::read(&settings).ok();
     // A certificate is public, and other programs may need it.

@@ -3,11 +3,10 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use holdfast_cluster::terminal::output::{Terminal, complain, print};
 use holdfast_health::status::words::{bytes, count};
 use holdfast_setup::check;
 use serde_json::json;
-
-use holdfast_cluster::terminal::output::{Terminal, complain, print};
 
 pub(super) fn run(directory: &Path, repair: bool, as_json: bool) -> anyhow::Result<ExitCode> {
     let checked = check::run(directory, repair, as_json, &Terminal)?;

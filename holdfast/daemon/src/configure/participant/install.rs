@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use holdfast_config::edit::Replacement;
-use holdfast_config::{ConfigError, edit, text};
+use holdfast_config::edit::{self, Replacement};
+use holdfast_config::{ConfigError, text};
 use holdfast_replicator::register::configuration::{self, Decision};
 use holdfast_storage::error::chain;
 use holdfast_system::escape;

@@ -1,8 +1,7 @@
 //! Problems with the configuration, the certificates and the clock.
 
-use holdfast_config::summary;
 use holdfast_config::tls_files::End;
-use holdfast_config::units_fingerprint;
+use holdfast_config::{summary, units_fingerprint};
 use holdfast_health::catalog::Kind;
 use holdfast_health::status::words;
 use holdfast_proto::control::Members;

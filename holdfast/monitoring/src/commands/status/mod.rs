@@ -14,13 +14,12 @@ use std::process::ExitCode;
 use clap::Args;
 use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
 use holdfast_cluster::error::Result;
+use holdfast_cluster::terminal::output;
+use holdfast_cluster::terminal::target::{Target, block_on};
 use holdfast_health::status::view::Cluster;
 use holdfast_health::status::{json, json_without_daemon};
 use holdfast_proto::control::ClusterStatus;
 use holdfast_system::clock::Clock;
-
-use holdfast_cluster::terminal::output;
-use holdfast_cluster::terminal::target::{Target, block_on};
 pub use text::text;
 
 const HELP: &str = "\

@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use holdfast_cluster::error::{Error, Result};
+use holdfast_cluster::terminal::output::{self, Reader};
 use holdfast_health::status::json;
 use tokio::time::MissedTickBehavior;
 
 use super::{ask, exit_code, for_stdout, json_without_daemon};
-use holdfast_cluster::terminal::output::{self, Reader};
 
 const SHOW_CURSOR: &str = "\x1b[?25h";
 

@@ -5,22 +5,22 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::install;
-use crate::paths::file_error;
-use crate::server::preflight::network::is_local;
 use clap::Args;
 use holdfast_cluster::client::configure::{WITHIN, findings, problems};
 use holdfast_cluster::client::idle::Interrupts;
+use holdfast_cluster::commands::interruption;
 use holdfast_cluster::error::Result;
+use holdfast_cluster::terminal::output::{complain, print};
+use holdfast_cluster::terminal::target::{Target, block_on};
 use holdfast_config::{Config, settings, text};
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, Change, NodeOutcome, Prepared};
 use holdfast_system::escape::printable;
 
 use super::{change_lines, connect};
-use holdfast_cluster::commands::interruption;
-use holdfast_cluster::terminal::output::{complain, print};
-use holdfast_cluster::terminal::target::{Target, block_on};
+use crate::install;
+use crate::paths::file_error;
+use crate::server::preflight::network::is_local;
 
 #[derive(Args)]
 pub struct Apply {

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use clap::Args;
 use holdfast_cluster::error::Result;
+use holdfast_cluster::terminal::output::print;
+use holdfast_cluster::terminal::target::{Target, block_on};
 use holdfast_config::settings;
 use holdfast_proto::configure::{Change, DiffRequest, NodeSettings};
 use holdfast_system::escape::printable;
 use serde_json::{Value, json};
 
 use super::{change_lines, connect, unit_of, value};
-use holdfast_cluster::terminal::output::print;
-use holdfast_cluster::terminal::target::{Target, block_on};
 
 /// The time limit for the daemon's answer. The daemon waits up to 15 s for each node.
 const WITHIN: Duration = Duration::from_secs(20);

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use holdfast_config::{defaults, edit, text};
-
-use super::{Apply, status_for_change};
 use holdfast_cluster::commands::cluster;
 use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::question;
+use holdfast_config::{defaults, edit, text};
+
+use super::{Apply, status_for_change};
 
 /// Show or change how long the active node may be silent before it is replaced. A change interrupts calls once
 ///

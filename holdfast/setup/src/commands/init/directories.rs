@@ -5,14 +5,14 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::authority::{Authority, Pair, addresses_of};
-use crate::paths::file_error;
-use crate::profile::Profile;
 use holdfast_cluster::error::{Error, Result};
 use holdfast_config::monitoring::WEB_TOKEN;
 use holdfast_config::{Config, Node};
 
 use super::profile::{Placeholders, invalid};
+use crate::authority::{Authority, Pair, addresses_of};
+use crate::paths::file_error;
+use crate::profile::Profile;
 
 /// An output directory that is being written.
 pub(super) struct OutputDirectory {
@@ -123,19 +123,19 @@ fn create_directory(path: &Path) -> Result<()> {
 }
 
 /// Creates a file with `text` and syncs it. The file must not exist, and it has `mode` from the beginning.
-pub fn file(path: &Path, mode: u32, text: &str) -> Result<()> {
+pub(crate) fn file(path: &Path, mode: u32, text: &str) -> Result<()> {
     fill(&create(path, mode)?, path, text)
 }
 
 /// Creates an empty file as `file` does, for a caller that writes the text later with `fill`.
 #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
-pub fn create(path: &Path, mode: u32) -> Result<File> {
+pub(crate) fn create(path: &Path, mode: u32) -> Result<File> {
     let made = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     made.map_err(|source| file_error("writing", path, source))
 }
 
 /// Writes `text` to the file and syncs it. `path` is only for the error message.
-pub fn fill(mut file: &File, path: &Path, text: &str) -> Result<()> {
+pub(crate) fn fill(mut file: &File, path: &Path, text: &str) -> Result<()> {
     let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
     written.map_err(|source| file_error("writing", path, source))
 }

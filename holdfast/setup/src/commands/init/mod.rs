@@ -1,23 +1,23 @@
 //! `holdfast init`: the configuration directories of a new cluster. It creates all of them or none.
 
 pub(crate) mod addresses;
-pub mod directories;
-pub mod parse;
+pub(crate) mod directories;
+pub(crate) mod parse;
 mod profile;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::authority::Authority;
-use crate::profile::Profile as Definition;
 use clap::Args;
 use holdfast_cluster::error::{Error, Result};
+use holdfast_cluster::terminal::output;
 use holdfast_config::defaults::{MIB, SOCKET};
 use holdfast_config::{Cluster, Config, ConfigError, Mount, Node, Priorities, Scrub, Store, Timers, Tls, Vip};
 use holdfast_system::clock::Clock;
 
-use holdfast_cluster::terminal::output;
+use crate::authority::Authority;
+use crate::profile::Profile as Definition;
 pub(crate) use profile::Placeholders;
 pub use profile::Profile;
 

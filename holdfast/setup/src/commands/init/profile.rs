@@ -5,8 +5,9 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use crate::profile::Profile as Definition;
 use holdfast_cluster::error::{Error, Result};
+
+use crate::profile::Profile as Definition;
 
 /// The name of a built-in profile, or a directory, as it was typed.
 #[derive(Debug, Clone)]

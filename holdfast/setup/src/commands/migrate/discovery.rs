@@ -7,18 +7,18 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Result, bail};
+use holdfast_cluster::server::local_directories::binds;
+use holdfast_cluster::server::services;
+use holdfast_cluster::terminal::output::say;
+use holdfast_cluster::terminal::question;
+use holdfast_config::{ClassRule, Unit, UnitControl, edit};
+use holdfast_system::{escape, links};
+
 use crate::migrate::{Common, is_shared, ownership};
 use crate::paths::{list_paths, replicated_directories};
 use crate::profile::{CERTBOT, Directories, Profile};
 use crate::server::databases;
-use anyhow::{Result, bail};
-use holdfast_cluster::server::local_directories::binds;
-use holdfast_cluster::server::services;
-use holdfast_config::{ClassRule, Unit, UnitControl, edit};
-use holdfast_system::{escape, links};
-
-use holdfast_cluster::terminal::output::say;
-use holdfast_cluster::terminal::question;
 
 /// The PBX whose settings are examined.
 pub(crate) struct Discovery<'a> {

@@ -3,15 +3,15 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::authority::{Authority, Pair, addresses_of};
 use anyhow::{Context as _, bail};
 use clap::Args;
+use holdfast_cluster::terminal::output::print;
 use holdfast_config::{Config, atomic_file, tls_files};
 use holdfast_system::clock::Clock;
 
 use super::change::Here;
+use crate::authority::{Authority, Pair, addresses_of};
 use crate::commands::init::directories::file;
-use holdfast_cluster::terminal::output::print;
 
 #[derive(Args)]
 pub struct Certify {

@@ -7,6 +7,8 @@ use anyhow::Context as _;
 use clap::Args;
 use holdfast_cluster::client::Daemon;
 use holdfast_cluster::error::Error;
+use holdfast_cluster::terminal::output::{complain, print};
+use holdfast_cluster::terminal::target::block_on;
 use holdfast_config::Config;
 use holdfast_health::catalog::{Kind, Problem};
 use holdfast_proto::control::change_request::Change;
@@ -15,8 +17,6 @@ use holdfast_proto::control::{ChangeAnswer, ChangeRequest, Member};
 use holdfast_system::escape::printable;
 
 use crate::commands::init::parse;
-use holdfast_cluster::terminal::output::{complain, print};
-use holdfast_cluster::terminal::target::block_on;
 
 /// The time limit for the daemon's answer, which includes its wait for its peers.
 const WITHIN: Duration = Duration::from_secs(30);

@@ -8,13 +8,12 @@ use std::io::{BufRead, ErrorKind, Read as _};
 use std::net::{IpAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use crate::enrolment::{self, Token};
-use crate::install;
-use crate::procedures::join;
-use crate::server::preflight::network::is_local;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use holdfast_cluster::server::files;
+use holdfast_cluster::commands::screen::{Flags, Screen};
+use holdfast_cluster::server::files::{self, file};
+use holdfast_cluster::terminal::output::{complain, say};
+use holdfast_cluster::terminal::{question, target};
 use holdfast_config::Config;
 use holdfast_config::edit::{self, Elsewhere};
 use holdfast_config::limits::FILE_BYTES_MAX;
@@ -24,11 +23,10 @@ use holdfast_replicator::runtime::member_file;
 
 use super::redeem::{self, Identity};
 use super::token;
-use holdfast_cluster::commands::screen::{Flags, Screen};
-use holdfast_cluster::server::files::file;
-use holdfast_cluster::terminal::output::{complain, say};
-use holdfast_cluster::terminal::question;
-use holdfast_cluster::terminal::target;
+use crate::enrolment::{self, Token};
+use crate::install;
+use crate::procedures::join;
+use crate::server::preflight::network::is_local;
 
 #[derive(Args)]
 pub struct Join {

@@ -2,20 +2,20 @@
 
 use std::path::PathBuf;
 
-use crate::install;
-use crate::server::preflight::network::is_local;
-use crate::server::survey;
 use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_cluster::client::nodes::Nodes;
 use holdfast_cluster::server::left;
+use holdfast_cluster::terminal::output::say;
+use holdfast_cluster::terminal::{question, target};
 use holdfast_config::{Config, Vip, defaults};
 use holdfast_health::status::absence::Absence;
 use holdfast_health::status::view::Cluster;
 use holdfast_system::escape::printable;
 
-use holdfast_cluster::terminal::output::say;
-use holdfast_cluster::terminal::{question, target};
+use crate::install;
+use crate::server::preflight::network::is_local;
+use crate::server::survey;
 
 #[derive(Args)]
 pub struct Prepare {

@@ -14,8 +14,7 @@ use holdfast_proto::control::{Configuration, ConfigurationRequest, JoinToken, Me
 use holdfast_proto::joining::RedeemRequest;
 use holdfast_proto::joining::joining_client::JoiningClient;
 use holdfast_proto::route::Route;
-use holdfast_system::clock::Clock;
-use holdfast_system::clock::{boottime, unix_ms};
+use holdfast_system::clock::{Clock, boottime, unix_ms};
 use holdfast_system::escape;
 use tonic::transport::Channel;
 use tonic::{Code, Status};

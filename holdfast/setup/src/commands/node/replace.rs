@@ -7,10 +7,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::authority::{Authority, Pair};
 use anyhow::Context as _;
 use clap::Args;
+use holdfast_cluster::commands::outcome::parse_timeout;
 use holdfast_cluster::node::invitation::{Invitation, token_name};
+use holdfast_cluster::terminal::output::print;
 use holdfast_proto::control::JoinToken;
 use holdfast_proto::control::change_request::Change;
 use holdfast_replicator::runtime::net::key_fingerprint;
@@ -19,9 +20,8 @@ use holdfast_system::clock::Clock;
 use super::certify::certify_trusted;
 use super::change::{Here, change, describe_adoption, find, member_at};
 use super::{pem, token};
+use crate::authority::{Authority, Pair};
 use crate::commands::init::directories;
-use holdfast_cluster::commands::outcome::parse_timeout;
-use holdfast_cluster::terminal::output::print;
 
 #[derive(Args)]
 pub struct Replace {

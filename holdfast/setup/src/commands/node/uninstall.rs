@@ -1,10 +1,9 @@
 //! Keeps the package from being removed while the service depends on this node.
 
 use anyhow::{Result, bail};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_health::status::absence::Absence;
 use holdfast_health::status::view::Cluster;
-
-use holdfast_cluster::terminal::target::Target;
 use holdfast_monitoring::commands::status;
 
 pub(super) fn ensure_harmless(target: &Target) -> Result<()> {

@@ -5,22 +5,22 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
-use crate::install::{self, CONFIG, any_address};
-use crate::server::preflight::network::is_local;
-use crate::server::{network_files, survey};
-use crate::timers;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
+use holdfast_cluster::server::files::file;
 use holdfast_cluster::server::left;
+use holdfast_cluster::terminal::output::say;
+use holdfast_cluster::terminal::question;
 use holdfast_config::monitoring::{WEB_PORT, WEB_TOKEN};
 use holdfast_config::{Config, edit};
 use holdfast_proto::control::SharedFile;
 use holdfast_system::escape;
 
 use crate::commands::init::{Init, Placeholders, Profile, addresses, parse};
-use holdfast_cluster::server::files::file;
-use holdfast_cluster::terminal::output::say;
-use holdfast_cluster::terminal::question;
+use crate::install::{self, CONFIG, any_address};
+use crate::server::preflight::network::is_local;
+use crate::server::{network_files, survey};
+use crate::timers;
 
 #[derive(Args)]
 pub(super) struct Options {

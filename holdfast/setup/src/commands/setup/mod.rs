@@ -6,21 +6,21 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::procedures::setup;
-use crate::{doctor, install};
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use holdfast_cluster::procedure::Ended;
-use holdfast_config::defaults;
-use holdfast_system::escape;
-
 use holdfast_cluster::commands::cluster;
 use holdfast_cluster::commands::drill::Drill;
 use holdfast_cluster::commands::outcome::parse_timeout;
 use holdfast_cluster::commands::screen::{Flags, Screen};
+use holdfast_cluster::procedure::Ended;
 use holdfast_cluster::terminal::output::{print, say};
 use holdfast_cluster::terminal::question;
 use holdfast_cluster::terminal::target::{self, Target};
+use holdfast_config::defaults;
+use holdfast_system::escape;
+
+use crate::procedures::setup;
+use crate::{doctor, install};
 
 /// Create a cluster on this server, and print the command that joins each of the other two
 ///

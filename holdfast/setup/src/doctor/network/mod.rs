@@ -9,12 +9,12 @@ pub(super) mod redirects;
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
 
-use crate::server::preflight::network::{find_vip_interface, is_local};
 use holdfast_config::{Config, defaults};
 use holdfast_system::interfaces;
 
 use super::finding::{Check, Finding};
 use super::node::Node;
+use crate::server::preflight::network::{find_vip_interface, is_local};
 use listener::Listener;
 use peer::Probe;
 

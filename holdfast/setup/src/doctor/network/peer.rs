@@ -8,15 +8,13 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::server::preflight::network::{connect, round_trip};
 use holdfast_config::{Config, Node};
 use holdfast_health::status::words;
 use holdfast_proto::control::NodeStatusRequest;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::diagnostics::diagnostics_client::DiagnosticsClient;
 use holdfast_proto::diagnostics::{ConnectBackAnswer, ConnectBackRequest};
-use holdfast_system::clock::Stopwatch;
-use holdfast_system::clock::unix_ms;
+use holdfast_system::clock::{Stopwatch, unix_ms};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
@@ -25,6 +23,7 @@ use super::super::mtu::{self, PathMtu};
 use super::super::system::CLOCK;
 use super::listener::Listener;
 use super::{MTU, PORTS};
+use crate::server::preflight::network::{connect, round_trip};
 
 const TLS: Check = Check("tls");
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::server::leaving;
 use anyhow::{Context as _, Result, ensure};
+use holdfast_cluster::Observer;
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::mounts;
 use holdfast_config::preflight::files::existing_ancestor;
@@ -19,7 +19,7 @@ use holdfast_system::safe_path::RootedPath;
 use serde::{Deserialize, Serialize};
 
 use crate::import::{self, DeepPaths, Exclusions};
-use holdfast_cluster::Observer;
+use crate::server::leaving;
 
 /// The space that must stay free on a volume, at most a tenth of it. The store may share the volume, and must not run
 /// out of space during the copy.

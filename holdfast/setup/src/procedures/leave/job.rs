@@ -7,14 +7,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::server::fail2ban::Fail2ban;
-use crate::server::firewall;
-use crate::server::leaving;
-use crate::server::preflight::network::is_local;
 use anyhow::{Result, bail, ensure};
-use holdfast_cluster::procedure::job;
-use holdfast_cluster::server::left;
-use holdfast_cluster::server::left::Left;
+use holdfast_cluster::client::block_on;
+use holdfast_cluster::client::nodes::Nodes;
+use holdfast_cluster::client::outcome::State;
+use holdfast_cluster::procedure::runner::{Action, Check};
+use holdfast_cluster::procedure::{Context, cluster, job};
+use holdfast_cluster::server::left::{self, Left};
 use holdfast_cluster::server::{run, services};
 use holdfast_config::{Config, Vip};
 use holdfast_health::catalog::Kind;
@@ -29,11 +28,9 @@ use super::pbx;
 use super::read_only::{self, ReadOnly};
 use crate::migrate::old_pbx::{command, control_limit, run_detached, run_within, shell};
 use crate::migrate::users;
-use holdfast_cluster::client::block_on;
-use holdfast_cluster::client::nodes::Nodes;
-use holdfast_cluster::client::outcome::State;
-use holdfast_cluster::procedure::runner::{Action, Check};
-use holdfast_cluster::procedure::{Context, cluster};
+use crate::server::fail2ban::Fail2ban;
+use crate::server::preflight::network::is_local;
+use crate::server::{firewall, leaving};
 
 /// The estimate of the downtime assumes this time for stopping the daemon and vip-agent, which cannot be measured in
 /// advance.

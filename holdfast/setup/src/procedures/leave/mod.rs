@@ -20,15 +20,14 @@ mod read_only;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::server::fail2ban::Jails;
-use crate::server::leaving;
-use crate::server::survey;
 use anyhow::{Result, bail, ensure};
-use holdfast_cluster::server::left;
-use holdfast_cluster::server::left::Left;
+use holdfast_cluster::server::left::{self, Left};
 use holdfast_health::catalog::Kind;
 use holdfast_health::status::Key;
 use holdfast_health::status::view::Cluster;
+
+use crate::server::fail2ban::Jails;
+use crate::server::{leaving, survey};
 
 pub use self::job::Job;
 use holdfast_cluster::client::block_on;

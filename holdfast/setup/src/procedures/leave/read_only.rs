@@ -4,8 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use holdfast_cluster::server::left;
-use holdfast_cluster::server::mounts;
+use holdfast_cluster::server::{left, mounts};
 use holdfast_config::Config;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::mount::{MountFlags, mount_remount};

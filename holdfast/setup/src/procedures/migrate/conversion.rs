@@ -8,6 +8,9 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
+use holdfast_cluster::procedure::runner::{Action, Check, Effect, Procedure, Step};
+use holdfast_cluster::procedure::session::Session;
+use holdfast_cluster::procedure::{Context, Ended};
 use holdfast_cluster::server::local_directories::{binds, list};
 use holdfast_config::{Config, Unit, edit, text};
 use holdfast_health::status::Key;
@@ -18,27 +21,24 @@ use super::steps::{final_pass, on_peer, with_retries};
 use super::{GUARDS_WITHIN, Job, NAME};
 use crate::migrate::Data;
 use crate::paths::list_paths;
-use holdfast_cluster::procedure::runner::{Action, Check, Effect, Procedure, Step};
-use holdfast_cluster::procedure::session::Session;
-use holdfast_cluster::procedure::{Context, Ended};
 
 /// The list of the added files must fit into one gRPC message.
 const LISTED_BYTES_MAX: usize = 3 << 20;
 
 /// Runs `holdfast migrate --from-links`. `discovered` has further directories of the PBX, which are imported unless the
 /// cluster replicates them already. With `accept`, files that cannot be imported are left out.
-pub fn convert_links(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool) -> Result<Ended> {
+pub(crate) fn convert_links(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool) -> Result<Ended> {
     change(cx, discovered, accept, true)
 }
 
 /// Runs `holdfast migrate --add`. Each directory keeps its present contents under the bind. With `accept`, files that
 /// cannot be imported are left out.
-pub fn add_directories(cx: &Context<'_>, directories: Vec<PathBuf>, accept: bool) -> Result<Ended> {
+pub(crate) fn add_directories(cx: &Context<'_>, directories: Vec<PathBuf>, accept: bool) -> Result<Ended> {
     change(cx, directories, accept, false)
 }
 
 /// Returns true if a unit lists a directory under the key `links`.
-pub fn lists_links(units: &[Unit]) -> bool {
+pub(crate) fn lists_links(units: &[Unit]) -> bool {
     units.iter().any(|unit| !unit.links.is_empty())
 }
 

@@ -10,12 +10,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::paths::list_paths;
-use crate::server::migration;
-use crate::server::network_files;
-use crate::server::preflight::network::is_local;
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_cluster::procedure::job;
+use holdfast_cluster::client::block_on;
+use holdfast_cluster::client::nodes::Nodes;
+use holdfast_cluster::client::outcome::{POLL, State};
+use holdfast_cluster::procedure::runner::{Action, Check};
+use holdfast_cluster::procedure::{Context, cluster, job};
 use holdfast_cluster::server::old_data::aside;
 use holdfast_cluster::server::services;
 use holdfast_config::{Config, Unit};
@@ -31,12 +31,10 @@ use serde::{Deserialize, Serialize};
 use crate::import::{self, Import, Imported};
 use crate::migrate::old_pbx::OldPbx;
 use crate::migrate::{Data, left_behind};
+use crate::paths::list_paths;
+use crate::server::preflight::network::is_local;
+use crate::server::{migration, network_files};
 use crate::{install, unit_check};
-use holdfast_cluster::client::block_on;
-use holdfast_cluster::client::nodes::Nodes;
-use holdfast_cluster::client::outcome::{POLL, State};
-use holdfast_cluster::procedure::runner::{Action, Check};
-use holdfast_cluster::procedure::{Context, cluster};
 
 /// The estimate of the downtime assumes these times, because the restarts cannot be measured in advance.
 const AGENT_RESTART: Duration = Duration::from_secs(2);

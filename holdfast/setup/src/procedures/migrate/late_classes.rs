@@ -7,13 +7,13 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use anyhow::Result;
+use holdfast_cluster::client::classes;
+use holdfast_cluster::procedure::Context;
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 
 use crate::migrate::Data;
-use holdfast_cluster::client::classes;
-use holdfast_cluster::procedure::Context;
 
 /// Leaves the directories alone that have another class of their own, or that the cluster serves already.
 pub(super) fn apply(cx: &Context<'_>, data: &Data) -> Result<()> {

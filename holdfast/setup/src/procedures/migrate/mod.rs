@@ -12,15 +12,16 @@ mod steps;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::paths::list_paths;
-use crate::server::comparison;
 use anyhow::{Result, anyhow, ensure};
 use holdfast_config::{Config, UnitControl};
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_system::escape;
 
+use crate::paths::list_paths;
+use crate::server::comparison;
+
 pub use self::conversion::procedure as conversion;
-pub use self::conversion::{add_directories, convert_links, lists_links};
+pub(crate) use self::conversion::{add_directories, convert_links, lists_links};
 pub use self::job::Job;
 pub use self::steps::Plan;
 use crate::migrate::old_pbx::OldPbx;

@@ -1,17 +1,17 @@
 //! The part of a migration that concerns the site's own cron jobs, timers and backups. `crate::server::jobs` finds,
 //! guards and copies them.
 
-use crate::server::jobs::{self, Fate, Plan};
 use anyhow::{Result, ensure};
+use holdfast_cluster::client::block_on;
+use holdfast_cluster::client::nodes::Nodes;
+use holdfast_cluster::procedure::Context;
+use holdfast_cluster::procedure::runner::{Action, Step};
 use holdfast_config::binds::Mounts;
 use holdfast_proto::setup::{Equipment, MigrateRequest};
 use holdfast_system::escape;
 
 use super::Job;
-use holdfast_cluster::client::block_on;
-use holdfast_cluster::client::nodes::Nodes;
-use holdfast_cluster::procedure::Context;
-use holdfast_cluster::procedure::runner::{Action, Step};
+use crate::server::jobs::{self, Fate, Plan};
 
 /// Not every backup is a job that can be recognized, so every migration says this.
 const BACKUPS: &str = "An existing backup of this server's files will lose the PBX: --one-file-system skips the replicated \

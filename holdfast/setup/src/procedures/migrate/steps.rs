@@ -13,9 +13,8 @@
 
 use std::time::Duration;
 
-use holdfast_health::status::Key;
-
 use holdfast_cluster::procedure::runner::{Action, Check, Effect, Procedure, Step};
+use holdfast_health::status::Key;
 
 /// Steps after the point of no return are tried again, because they may meet a daemon that is restarting.
 const RETRIES: usize = 5;

@@ -21,7 +21,7 @@ use holdfast_cluster::server::profiles::Record;
 
 /// Something that the site and the profile have differently.
 #[derive(Debug)]
-pub struct Difference {
+pub(crate) struct Difference {
     /// A file, or a unit with one of its keys.
     pub subject: String,
     /// The lines of a unified diff that leads from the site's version to the profile's.
@@ -29,10 +29,10 @@ pub struct Difference {
 }
 
 /// Returns true to take the profile's version, and false to keep the site's.
-pub type Decide<'a> = &'a mut dyn FnMut(&Difference) -> Result<bool>;
+pub(crate) type Decide<'a> = &'a mut dyn FnMut(&Difference) -> Result<bool>;
 
 /// What the site has now.
-pub struct Site {
+pub(crate) struct Site {
     pub config: String,
     /// Those of the profile's files that exist, by their paths relative to the configuration's directory.
     pub files: BTreeMap<String, String>,
@@ -40,7 +40,7 @@ pub struct Site {
 }
 
 #[derive(Debug, Default)]
-pub struct Update {
+pub(crate) struct Update {
     /// The new configuration.
     pub config: String,
     /// The files that are new or change.
@@ -53,7 +53,7 @@ pub struct Update {
 
 /// Returns the changes that bring the site up to date. `profile` is the present version of the profile, in the form of
 /// the record that the site gets afterwards.
-pub fn plan(site: &Site, profile: &Record, decide: Decide<'_>) -> Result<Update> {
+pub(crate) fn plan(site: &Site, profile: &Record, decide: Decide<'_>) -> Result<Update> {
     let mut update = Update::default();
     units::merge(site, profile, decide, &mut update)?;
     files::merge(site, profile, decide, &mut update)?;
@@ -61,7 +61,7 @@ pub fn plan(site: &Site, profile: &Record, decide: Decide<'_>) -> Result<Update>
 }
 
 /// Returns the lines of a unified diff, without its heading.
-pub fn diff_lines(from: &str, to: &str) -> Vec<String> {
+pub(crate) fn diff_lines(from: &str, to: &str) -> Vec<String> {
     let patch = diffy::DiffOptions::new().set_context_len(2).create_patch(from, to);
     let mut lines = Vec::new();
     for hunk in patch.hunks() {

@@ -17,9 +17,8 @@ use holdfast_system::accounts::Account;
 use holdfast_system::{escape, systemctl};
 
 use super::files::{CRON_D, Source, decode, encode, is_executable, is_periodic, name_of};
-use super::text;
 use super::usage::Usage;
-use super::{Fate, Server};
+use super::{Fate, Server, text};
 
 const PREFIX: &str = "holdfast-";
 

@@ -12,11 +12,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use holdfast_config::{assignments, atomic_file};
-use holdfast_system::{escape, links, mounts, transient};
-
 use holdfast_cluster::server::{output, run};
+use holdfast_config::{assignments, atomic_file};
 use holdfast_system::directories::entries;
+use holdfast_system::{escape, links, mounts, transient};
 
 const CRONTAB: &str = "etc/crontab";
 pub(super) const CRON_D: &str = "etc/cron.d";

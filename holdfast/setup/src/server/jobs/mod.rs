@@ -14,13 +14,14 @@ mod usage;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::paths::replicated_directories;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_cluster::server::left::Left;
 use holdfast_config::Config;
 use holdfast_system::safe_path::RootedPath;
 use holdfast_system::{escape, systemctl};
 use serde::{Deserialize, Serialize};
+
+use crate::paths::replicated_directories;
 
 pub use self::copies::export;
 pub(crate) use self::copies::install;

@@ -5,13 +5,13 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use holdfast_cluster::server::services;
 use holdfast_config::Vip;
+use holdfast_system::directories::entries;
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 
 use super::{edit, text_of};
-use holdfast_cluster::server::services;
-use holdfast_system::directories::entries;
 
 const SETTINGS: &str = "etc/cloud/cloud.cfg.d/90-holdfast.cfg";
 const OPTION: &str = "apply_network_config_for_secondary_ips";

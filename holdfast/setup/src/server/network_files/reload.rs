@@ -9,13 +9,13 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
+use holdfast_cluster::server::{output, run, services};
 use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
 
 use super::edit::Format;
 use super::{assigning, is_leased, text_of};
 use crate::server::preflight::network::interface_with;
-use holdfast_cluster::server::{output, run, services};
 
 /// This file exists from the edit of a network file until its reload. A boot empties /run, and so ends it too.
 fn marker(vip: IpAddr) -> PathBuf {

@@ -5,14 +5,14 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use holdfast_cluster::server::file_copy::Replaced;
+use holdfast_cluster::server::{is_in_servers_network, run, services};
 use holdfast_config::{Config, Vip, VipAddress, atomic_file, same_network, text};
 use holdfast_system::{escape, interfaces};
 
 use super::edit::{self, Format};
 use super::reload::{Manager, set_remembered};
 use super::{assigning, cloud_init, is_leased, shown};
-use holdfast_cluster::server::file_copy::Replaced;
-use holdfast_cluster::server::{is_in_servers_network, run, services};
 
 struct Edit {
     file: PathBuf,
@@ -23,7 +23,7 @@ struct Edit {
 }
 
 /// Returns the files from which `remove_vips` would take an address.
-pub fn editable_files(config: &Config, vips: &Vip) -> Vec<PathBuf> {
+pub(crate) fn editable_files(config: &Config, vips: &Vip) -> Vec<PathBuf> {
     let all = vips.addresses().into_iter().flat_map(|vip| edits(config, vips, &vip));
     all.map(|edit| edit.file).collect()
 }
@@ -33,7 +33,7 @@ pub fn editable_files(config: &Config, vips: &Vip) -> Vec<PathBuf> {
 ///
 /// `may_interrupt` is true if the PBX does not need this server's network for a moment. Otherwise a file that needs a
 /// reload stays as it is, so that status keeps reporting it.
-pub fn remove_vips(config: &Config, vips: &Vip, may_interrupt: bool) -> Result<Vec<String>> {
+pub(crate) fn remove_vips(config: &Config, vips: &Vip, may_interrupt: bool) -> Result<Vec<String>> {
     let own = config.cluster.nodes[config.this].address;
     let mut notes = Vec::new();
     let mut reloads = Vec::new();

@@ -1,15 +1,15 @@
 //! Reviews a compose unit's files with the Compose program, as vip-agent does.
 
+use holdfast_cluster::server::output;
 use holdfast_config::compose::{Remarks, review};
 use holdfast_config::{Config, Unit, UnitControl};
 use holdfast_system::docker::Compose;
 
 use crate::server::comparison::with_engine;
-use holdfast_cluster::server::output;
 
 /// Returns the remarks on a compose unit's files. Returns `None` if the unit is of another kind, if its compose file is
 /// in the replicated data, or if Compose cannot resolve the project on this node.
-pub fn remarks(config: &Config, unit: &Unit) -> Option<Remarks> {
+pub(crate) fn remarks(config: &Config, unit: &Unit) -> Option<Remarks> {
     let (UnitControl::Compose(compose), mount) = (&unit.control, &config.mount.path) else {
         return None;
     };

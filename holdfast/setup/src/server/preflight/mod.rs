@@ -4,7 +4,7 @@
 //! The checks change nothing, and only `compose` starts a program. They never look below the mount point, whose files
 //! exist only on the active node and whose daemon may hang.
 
-pub mod compose;
+pub(crate) mod compose;
 pub mod network;
 mod paths;
 mod units;
@@ -73,4 +73,4 @@ impl Daemon {
     }
 }
 
-pub use paths::store_file_system;
+pub(crate) use paths::store_file_system;

@@ -8,7 +8,6 @@ use holdfast_config::{Vip, VipAddress, same_network};
 use holdfast_system::interfaces::{self, Link};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType, sockopt};
-
 use tokio::net::TcpSocket;
 
 use super::{Daemon, Machine};
@@ -159,7 +158,7 @@ fn additional_interface(address: &VipAddress, interfaces: &[Link]) -> Result<(),
 }
 
 /// Returns the name of the interface on which vip-agent would add the VIP.
-pub fn find_vip_interface(vip: &Vip) -> Result<String, String> {
+pub(crate) fn find_vip_interface(vip: &Vip) -> Result<String, String> {
     let links = interfaces::list().map_err(|error| format!("cannot list the network interfaces: {error}"))?;
     Ok(choose(vip, &links)?.name.clone())
 }

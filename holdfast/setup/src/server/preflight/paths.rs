@@ -6,6 +6,7 @@ use std::path::Path;
 
 use holdfast_config::Config;
 use holdfast_config::binds::resolve_parent;
+use holdfast_config::preflight::files::{can_be_directory, existing_ancestor, kind};
 use holdfast_health::status::words;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::open::UNFORMATTED_ENTRIES;
@@ -13,7 +14,6 @@ use holdfast_storage::store::identity::Identity;
 use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
 
 use super::Machine;
-use holdfast_config::preflight::files::{can_be_directory, existing_ancestor, kind};
 
 const EXT4: i64 = 0xef53;
 
@@ -97,7 +97,7 @@ impl Machine<'_> {
 }
 
 /// Names the file system of a directory, or says why a store cannot be created on it.
-pub fn store_file_system(directory: &Path) -> Result<&'static str, String> {
+pub(crate) fn store_file_system(directory: &Path) -> Result<&'static str, String> {
     let found = statfs(directory).map_err(|error| format!("cannot examine {directory:?}: {error}"))?;
     let got = match (holdfast_storage::disk::fit::unsuitable_kind(found.f_type), found.f_type) {
         (Some(name), _) => name,

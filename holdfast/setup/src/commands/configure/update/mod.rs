@@ -11,14 +11,14 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use crate::procedures::migrate::{NAME, add_directories};
-use crate::procedures::update::{File, Job};
-use crate::profile::Profile as Definition;
-use crate::profile::update::{self, Difference, Site};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
 use holdfast_cluster::client::nodes::Nodes;
+use holdfast_cluster::commands::screen::{Flags, Screen};
 use holdfast_cluster::server::profiles::{RECORD_FILE, Record};
+use holdfast_cluster::terminal::output::say;
+use holdfast_cluster::terminal::question;
+use holdfast_cluster::terminal::target::{self, Target};
 use holdfast_config::{Config, Unit, defaults, edit, text};
 use holdfast_health::status::words;
 use holdfast_proto::control::SharedFile;
@@ -27,10 +27,10 @@ use holdfast_system::escape::{self, printable};
 use super::apply::confirm_retention;
 use super::status_for_change;
 use crate::commands::init::{Placeholders, Profile};
-use holdfast_cluster::commands::screen::{Flags, Screen};
-use holdfast_cluster::terminal::output::say;
-use holdfast_cluster::terminal::question;
-use holdfast_cluster::terminal::target::{self, Target};
+use crate::procedures::migrate::{NAME, add_directories};
+use crate::procedures::update::{File, Job};
+use crate::profile::Profile as Definition;
+use crate::profile::update::{self, Difference, Site};
 
 /// Give the site the units and scripts of the installed package's profile, on the active node
 ///

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::profile::Profile;
 use anyhow::Result;
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_config::Config;
 
 use crate::commands::migrate::discovery::{Discovery, Questions};
+use crate::profile::Profile;
 
 fn discovery<'a>(future: &Config, profile: &'a Profile) -> Discovery<'a> {
     Discovery {
