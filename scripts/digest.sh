@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # What the digest costs that the replicas compare all the time: two clusters on this machine under the same loads, by turns, one
-# of them with daemons that reckon none (tests/builds/without_digest.patch).
+# of them with daemons that compute none (tests/builds/without_digest.patch).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh

@@ -7,13 +7,13 @@
 #   BUILD=1           builds the targets and runs none
 #   TIMEOUT=seconds   that one input may take: 10, more on a machine that does other things meanwhile
 #   KEEP=1            afterwards: what reached new code goes into tests/fuzz/corpus, as few inputs as do it
-# A found input is kept in tests/fuzz/artifacts/TARGET. Once mended it belongs into tests/fuzz/corpus/TARGET, where each crate's tests try it.
+# A found input is kept in tests/fuzz/artifacts/TARGET. Once fixed, it belongs into tests/fuzz/corpus/TARGET, where each crate's tests try it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh
 
 each=${SECONDS_EACH:-60}
-# A folder of its own: everything in it is compiled with counters, and without RocksDB.
+# A directory of its own: everything in it is compiled with counters, and without RocksDB.
 export CARGO_TARGET_DIR=$CARGO_TARGET_DIR/fuzz
 host=$(rustc -vV | sed -n 's/^host: //p')
 binaries=$CARGO_TARGET_DIR/$host/release

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The mount under the distribution's own kernels (Linux 6.8 on Ubuntu 24.04, 6.1 and 6.12 on Debian 12), built to run as an ordinary process and on this
 # machine's files, which it can't change. What the kernel does for a FUSE file system differs between versions.
-# Usage: kernel.sh [SOURCE]; SOURCE: a folder with the source of another kernel.
+# Usage: kernel.sh [SOURCE]; SOURCE: a directory with the source of another kernel.
 #   KERNELS="prebuilt source"  selects the kernels; see guest-kernel.sh.
 #   BINARIES=DIRECTORY         builds nothing, and takes the newest programs from that `release` directory of cargo.
 #   MINUTES=4                  is the duration of the random operations.

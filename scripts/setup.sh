@@ -110,7 +110,7 @@ check_rust() {
     say "Rust $version"
 }
 
-shared_folders() {
+shared_directories() {
     ((EUID != 0)) || mkdir --parents /var/cache/holdfast
 }
 
@@ -123,7 +123,7 @@ command -v apt-get >/dev/null && command -v dpkg-query >/dev/null ||
     fail "this machine has no apt; install the equivalents of these Debian packages manually: ${packages[*]}"
 install_packages
 check_rust
-shared_folders
+shared_directories
 check_fuse
 [[ ${1:-} != all ]] || "$scripts/tools.sh" all
 say "ready"

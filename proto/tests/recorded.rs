@@ -1,4 +1,5 @@
-//! Messages of control, copies and mending, as they were recorded: this software reads them as what they meant, and writes the same.
+//! Messages of control, resyncs and repairs, as they were recorded: this software reads them as what they meant, and
+//! writes the same.
 
 use holdfast_proto::{control, copy, repair};
 use prost::Message;

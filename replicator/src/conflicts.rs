@@ -2,7 +2,7 @@
 //! simulated operator acts on them.
 //!
 //! After a forced recovery or the restore of a machine, two *sides* may have different data. One side continues.
-//! Acknowledged writes that only the other side has are *stranded*. See docs/internals/adr/0044-one-history.md.
+//! Acknowledged writes that only the other side has are *unshared*. See docs/internals/adr/0044-one-history.md.
 
 use crate::NodeId;
 use crate::exchange::Local;
@@ -24,18 +24,18 @@ pub enum Conflict {
     /// The peer has another store than the one that this node knows.
     StoreChanged(NodeId),
     /// `holder` is on the losing side, and has writes that `winner` lacks. A zero in the period means unknown.
-    Stranded {
+    Unshared {
         holder: NodeId,
         winner: NodeId,
         period: Period,
     },
     /// The machine that was this node until it was replaced or removed has writes that this side lacks.
-    StrandedOnFormer(NodeId, Period),
+    UnsharedOnFormer(NodeId, Period),
 }
 
 impl<D: Disk, M: Meta> Local<'_, D, M> {
     /// Returns the conflicts that this node reports. `answers` returns whether a peer's status is available. A peer
-    /// that answers reports its own stranded writes; otherwise this node reports them.
+    /// that answers reports its own unshared writes; otherwise this node reports them.
     pub fn conflicts(&self, now_ms: u64, answers: impl Fn(NodeId) -> bool) -> Vec<Conflict> {
         let lineage = &self.shared.lineage;
         let mut found = Vec::new();
@@ -45,32 +45,32 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
         if self.view.alone && lineage.has_rival(now_ms) {
             found.push(Conflict::Undecided);
         }
-        let mut own_stranded = None;
+        let mut own_unshared = None;
         for (peer, member) in (1..)
             .map(NodeId)
             .zip(&self.members.nodes)
             .filter(|(id, _)| *id != self.id)
         {
             let record = lineage.record(peer.0);
-            if own_stranded.is_none()
-                && let Some(period) = record.own_stranded
+            if own_unshared.is_none()
+                && let Some(period) = record.own_unshared
             {
-                own_stranded = Some(Conflict::Stranded {
+                own_unshared = Some(Conflict::Unshared {
                     holder: self.id,
                     winner: peer,
                     period,
                 });
             }
-            if let Some(period) = lineage.stranded_on_former(peer.0, now_ms) {
-                found.push(Conflict::StrandedOnFormer(peer, period));
+            if let Some(period) = lineage.unshared_on_former(peer.0, now_ms) {
+                found.push(Conflict::UnsharedOnFormer(peer, period));
             }
             if member.removed {
                 continue;
             }
-            if let Some(period) = record.their_stranded
+            if let Some(period) = record.their_unshared
                 && !answers(peer)
             {
-                found.push(Conflict::Stranded {
+                found.push(Conflict::Unshared {
                     holder: peer,
                     winner: self.id,
                     period,
@@ -88,7 +88,7 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
                 _ => {}
             }
         }
-        found.extend(own_stranded);
+        found.extend(own_unshared);
         found
     }
 }

@@ -6,7 +6,7 @@ use crate::node::store_ids::StoreIds;
 use crate::raft::core::{Core, CoreConfig, CoreStart, Sizes};
 use crate::raft::memory_log::{OldEntries, Unread};
 use crate::raft::wire::{self, PeerMessage, RaftMessage};
-pub use crate::runtime::net::fuzzing::greeting;
+pub use crate::runtime::net::fuzzing::handshake;
 use crate::runtime::net::fuzzing::{hello, read};
 use crate::runtime::net::tls::node_name;
 use bytes::Bytes;
@@ -22,7 +22,7 @@ pub type Target = fn(&[u8]);
 /// The targets, with their names in `tests/fuzz/`.
 pub const TARGETS: [(&str, Target); 5] = [
     ("consensus", consensus),
-    ("greeting", greeting),
+    ("handshake", handshake),
     ("peers", peers),
     ("stream", stream),
     ("subject", subject),
@@ -111,7 +111,7 @@ pub fn consensus(data: &[u8]) {
         heartbeat_ticks: 1,
         lease_ms: 190,
         silent_ticks: 5,
-        forgetful_wait_ms: 1000,
+        unclean_wait_ms: 1000,
         seed: 7,
         sizes: Sizes::of_log(1 << 30),
     };
@@ -278,7 +278,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let each = messages.iter().map(|message| ("stream", written(message)));
     let mut all: Vec<_> = each.collect();
     all.push(("stream", messages.iter().flat_map(written).collect()));
-    all.push(("greeting", hello()));
+    all.push(("handshake", hello()));
     all.push(("peers", b"2 0707070707070707 0\n3 aa 4711\n".to_vec()));
     all.push(("peers", b"2 aa\n".to_vec()));
     // The node becomes a candidate, then leader, then follower. It gets an entry and a heartbeat that commits it.

@@ -325,7 +325,7 @@ fn changed_or_corrupt_blocks_cannot_be_sent_but_do_not_stop_redo() {
     assert_eq!(replica.opened.store.checkpointed(), LogIndex(1));
     assert!(matches!(replica.read(1), Err(LogError::Superseded { .. })));
     let mut replica = Replica::after(&bypassed);
-    replica.disk.rot(&data::path(FILE), 5000).unwrap();
+    replica.disk.corrupt(&data::path(FILE), 5000).unwrap();
     assert!(matches!(replica.read(1), Err(LogError::Superseded { .. })));
     replica.crash(1);
     assert_eq!(replica.applier.look(FILE, 0).unwrap(), State::Sound);

@@ -112,11 +112,11 @@ fn what_can_not_be_read_at_the_end_is_a_torn_tail() {
 }
 
 #[test]
-fn rot_in_the_middle_is_refused_by_place() {
+fn corruption_in_the_middle_is_refused_by_place() {
     for at in [0, 8, 130, 700] {
         let (disk, log) = with_entries(12);
         drop(log);
-        disk.rot(FIRST, 2 * 4096 + at).expect("there");
+        disk.corrupt(FIRST, 2 * 4096 + at).expect("there");
         let Err(LogError::Damaged { path, offset, what }) = open(&disk, 0) else {
             panic!("must be refused")
         };
@@ -125,24 +125,24 @@ fn rot_in_the_middle_is_refused_by_place() {
 }
 
 #[test]
-fn rot_at_the_end_of_a_segment_is_refused_when_the_next_one_goes_on() {
+fn corruption_at_the_end_of_a_segment_is_refused_when_the_next_one_goes_on() {
     let (disk, log) = with_entries(9);
     drop(log);
-    disk.rot(FIRST, 7 * 4096 + 500).expect("there");
+    disk.corrupt(FIRST, 7 * 4096 + 500).expect("there");
     assert!(matches!(open(&disk, 0), Err(LogError::Damaged { offset: 28672, .. })));
 }
 
 #[test]
-fn rot_in_the_oldest_batch_is_refused() {
+fn corruption_in_the_oldest_batch_is_refused() {
     let (disk, log) = with_entries(9);
     drop(log);
-    disk.rot(FIRST, 500).expect("there");
+    disk.corrupt(FIRST, 500).expect("there");
     assert!(matches!(open(&disk, 0), Err(LogError::Damaged { offset: 0, .. })));
 }
 
 /// The log has four segments of eight entries each.
 #[test]
-fn rot_in_what_is_checkpointed_is_passed() {
+fn corruption_in_what_is_checkpointed_is_passed() {
     for (segment, at) in [(1, 500), (1, 7 * 4096), (2, 0), (2, 3 * 4096 + 8), (2, 7 * 4096 + 130)] {
         for trimmed in 0..=28 {
             let (disk, mut log) = with_entries(28);
@@ -153,7 +153,7 @@ fn rot_in_what_is_checkpointed_is_passed() {
             };
             log.append(Some(state), &[]).expect("appends");
             drop(log);
-            disk.rot(&format!("log/{segment:016x}.seg"), at).expect("there");
+            disk.corrupt(&format!("log/{segment:016x}.seg"), at).expect("there");
             let opened = open(&disk, trimmed);
             let behind = segment * 8;
             if trimmed < behind {
@@ -200,7 +200,7 @@ fn damage_in_what_is_read_later_is_passed_too() {
         (2, 7 * 4096 + 130),
     ] {
         let (disk, _) = with_entries(28);
-        disk.rot(&format!("log/{segment:016x}.seg"), at).expect("there");
+        disk.corrupt(&format!("log/{segment:016x}.seg"), at).expect("there");
         let (mut log, _) = Log::open_to(disk.clone(), ID, LogIndex(16), Extent::Recent).expect("opens");
         let reader = log.reader();
         reader.read_older(|| {});
@@ -225,14 +225,14 @@ fn go_round(disk: &SimDisk, log: &mut Log<SimDisk>, trimmed: u64, next: u64) {
 }
 
 #[test]
-fn rot_in_the_last_batch_is_cut_and_said_and_never_comes_back() {
+fn corruption_in_the_last_batch_is_cut_and_said_and_never_comes_back() {
     let (disk, log) = with_entries(5);
     drop(log);
-    disk.rot(FIRST, 4 * 4096 + 500).expect("there");
+    disk.corrupt(FIRST, 4 * 4096 + 500).expect("there");
     let (_, found) = open(&disk, 0).expect("opens");
     assert_eq!(found.last, LogIndex(4));
     assert!(found.torn.expect("said").contains("0000000000000001.seg offset 16384"));
-    disk.rot(FIRST, 4 * 4096 + 500).expect("the bits flip back");
+    disk.corrupt(FIRST, 4 * 4096 + 500).expect("the bits flip back");
     let (mut log, found) = open(&disk, 0).expect("opens");
     assert_eq!((found.last, found.torn), (LogIndex(4), None));
     log.append(None, &[entry(5, 2, 10)]).expect("appends");
@@ -379,7 +379,7 @@ fn a_log_that_goes_on_behind_a_copy_is_refused_without_its_beginning() {
     assert_eq!((found.first, found.last), (BEFORE.next(), BEFORE));
     assert_eq!((found.last_term, found.hard_state), (Term(2), state));
 
-    disk.rot(FIRST, 100).expect("there");
+    disk.corrupt(FIRST, 100).expect("there");
     let lost = Log::open(disk.clone(), NEW, BEFORE).map(drop);
     assert!(matches!(
         lost,
@@ -388,7 +388,7 @@ fn a_log_that_goes_on_behind_a_copy_is_refused_without_its_beginning() {
             needed: BEFORE
         })
     ));
-    disk.rot(FIRST, 100).expect("the bits flip back");
+    disk.corrupt(FIRST, 100).expect("the bits flip back");
 
     let (mut log, _) = Log::open(disk.clone(), NEW, BEFORE).expect("opens");
     log.append(None, &[entry(1443, 3, 10)]).expect("appends");

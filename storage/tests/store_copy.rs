@@ -412,9 +412,9 @@ fn a_source_excuses_only_the_readable_blocks_that_redo_rewrites() {
 
     // Redo rewrites blocks 1 and 2, but not block 3.
     let path = holdfast_storage::data::path(file);
-    node.disk.rot(&path, 4096).unwrap();
+    node.disk.corrupt(&path, 4096).unwrap();
     node.disk.spoil(&path, 2).unwrap();
-    node.disk.rot(&path, 3 * 4096).unwrap();
+    node.disk.corrupt(&path, 3 * 4096).unwrap();
     let (mut store, _) = open::as_it_lies(node.disk.clone(), node.meta.clone()).unwrap();
     // Nothing is being applied, so the source need not wait before it reads a block again.
     Arc::get_mut(&mut store).unwrap().look_every = Duration::ZERO;

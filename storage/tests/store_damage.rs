@@ -126,11 +126,11 @@ fn data_part(ino: Ino) -> CheckPart {
 }
 
 #[test]
-fn rot_is_found_by_reads_and_by_the_checker() {
+fn corruption_is_found_by_reads_and_by_the_checker() {
     let disk = SimDisk::new();
     let mut node = four_blocks(&disk);
     assert!(check(&mut node, data_part(FILE)).found.is_ok());
-    disk.rot(&data::path(FILE), BLOCK + 77).expect("the file is there");
+    disk.corrupt(&data::path(FILE), BLOCK + 77).expect("the file is there");
     assert!(is_corrupt(&node.store.read(FILE, 0, 3 * BLOCK as usize), 1));
     assert!(is_corrupt(&node.store.read(FILE, BLOCK, 1), 1));
     assert_eq!(node.store.take_corrupt(), [(FILE, 1)]);
@@ -144,7 +144,7 @@ fn rot_is_found_by_reads_and_by_the_checker() {
 
 /// A part is read in pieces of 512 blocks.
 #[test]
-fn rot_is_found_at_its_place_in_every_piece_of_a_long_part() {
+fn corruption_is_found_at_its_place_in_every_piece_of_a_long_part() {
     let disk = SimDisk::new();
     let mut node = four_blocks(&disk);
     let corrupt = [3, 511, 512, 700, 1023];
@@ -155,17 +155,18 @@ fn rot_is_found_at_its_place_in_every_piece_of_a_long_part() {
     node.apply_all();
     node.checkpoint().expect("checkpoints");
     for block in corrupt {
-        disk.rot(&data::path(FILE), block * BLOCK).expect("the file is there");
+        disk.corrupt(&data::path(FILE), block * BLOCK)
+            .expect("the file is there");
     }
     let found = check(&mut node, data_part(FILE)).found.expect("answers");
     assert_eq!(damaged(&found), corrupt);
 }
 
 #[test]
-fn rot_is_not_served_beside_what_is_pending_over_it() {
+fn corruption_is_not_served_beside_what_is_pending_over_it() {
     let disk = SimDisk::new();
     let mut node = four_blocks(&disk);
-    disk.rot(&data::path(FILE), BLOCK + 77).expect("the file is there");
+    disk.corrupt(&data::path(FILE), BLOCK + 77).expect("the file is there");
     node.propose(at(2), &write(BLOCK + 1000, 100)).expect("writes");
     let read = node.store.read(FILE, BLOCK, BLOCK as usize);
     // The write is not applied yet, so the reader cannot tell the corruption from a half-written block.
@@ -186,7 +187,7 @@ fn rot_is_not_served_beside_what_is_pending_over_it() {
 }
 
 #[test]
-fn rot_is_not_laundered_by_changes_to_a_part_of_the_block() {
+fn corruption_is_not_laundered_by_changes_to_a_part_of_the_block() {
     let part: [Op; 3] = [
         write(BLOCK + 1000, 100),
         build::truncate(FILE, BLOCK + 2000),
@@ -201,7 +202,7 @@ fn rot_is_not_laundered_by_changes_to_a_part_of_the_block() {
     for op in part {
         let disk = SimDisk::new();
         let mut node = four_blocks(&disk);
-        disk.rot(&data::path(FILE), BLOCK + 77).expect("the file is there");
+        disk.corrupt(&data::path(FILE), BLOCK + 77).expect("the file is there");
         node.propose(at(2), &op).expect("is done");
         node.apply_all();
         assert!(is_corrupt(&node.store.read(FILE, BLOCK, 1), 1), "after {op:?}");
@@ -298,10 +299,10 @@ fn a_store_of_another_cluster_node_or_version_is_refused() {
 }
 
 #[test]
-fn a_damaged_identity_is_no_empty_folder() {
+fn a_damaged_identity_is_no_empty_directory() {
     let disk = SimDisk::new();
     four_blocks(&disk);
-    disk.rot("identity", 30).expect("is there");
+    disk.corrupt("identity", 30).expect("is there");
     let said = chain(&Identity::read(&disk).expect_err("damaged"));
     assert!(said.contains("identity"), "{said}");
 }

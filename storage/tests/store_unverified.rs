@@ -17,7 +17,7 @@ fn with_corrupt_block(number: u64) -> Node<SimDisk> {
     node.make_file(at(1), BLOCKS * BLOCK);
     node.apply_all();
     node.checkpoint().unwrap();
-    node.disk.rot(&data::path(FILE), number * BLOCK + 5).unwrap();
+    node.disk.corrupt(&data::path(FILE), number * BLOCK + 5).unwrap();
     node
 }
 
@@ -72,7 +72,7 @@ fn a_corrupt_list_does_not_prevent_the_start() {
     let mut node = before_redo();
     node.apply(usize::MAX).unwrap();
     node.checkpoint().unwrap();
-    node.disk.rot("unverified", 0).unwrap();
+    node.disk.corrupt("unverified", 0).unwrap();
     assert!(crash(node, 1).store.unverified.is_empty());
 }
 

@@ -124,7 +124,7 @@ fn lab_of(pid: i32) -> Option<PathBuf> {
 }
 
 #[test]
-fn files_of_others_in_the_folder_stay() {
+fn files_of_others_in_the_directory_stay() {
     let directory = tempfile::tempdir_in("/var/tmp").unwrap();
     fs::write(directory.path().join("mine"), "kept").unwrap();
     let options = LabOptions {
@@ -140,7 +140,7 @@ fn files_of_others_in_the_folder_stay() {
 }
 
 #[test]
-fn a_folder_that_is_not_a_labs_is_refused() {
+fn a_directory_that_is_not_a_labs_is_refused() {
     let directory = tempfile::tempdir_in("/var/tmp").unwrap();
     fs::create_dir(directory.path().join("n1")).unwrap();
     let options = LabOptions {

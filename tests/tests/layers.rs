@@ -233,7 +233,7 @@ fn only_one_file_touches_what_the_core_advertises() {
     let writer = root.join("node/advertise.rs");
     let mut advertised = advertised_fields();
     assert!(advertised.contains("suspended"), "{advertised:?}");
-    advertised.extend(["placement", "set_vip_ungated"].map(str::to_owned));
+    advertised.extend(["bootstrap_confirmed", "placement", "set_vip_ungated"].map(str::to_owned));
     let used_in = |file: &Path| -> BTreeSet<String> {
         let members = first_segments(&code_of(file), "core.").into_iter();
         members.filter(|member| advertised.contains(member)).collect()

@@ -344,7 +344,7 @@ impl Agent {
     /// Steps the core and sets the gate. Each duty comes with the position of the VIP that it concerns, if any.
     fn decide(&mut self, event: Event) -> Vec<(usize, Duty)> {
         let first = self.core.step(clock::now(), event).into_iter().map(|duty| (0, duty));
-        self.helpers.cluster.set_mandate(self.core.mandate());
+        self.helpers.cluster.set_role_state(self.core.role_state());
         if let Some(vips) = &self.vips {
             if let Some(lease_end) = self.core.gate_closes_at() {
                 vips.close_gate_at(lease_end);

@@ -35,7 +35,7 @@ impl Default for Timers {
             drift_permille: 10,
             grace: Duration::from_secs(3),
             hold: Duration::from_secs(300),
-            forgetful_wait: Duration::from_secs(10),
+            unclean_wait: Duration::from_secs(10),
             disk_stall: Duration::from_secs(3),
         }
     }

@@ -16,7 +16,7 @@ use crate::{Cluster, Config, atomic_file, check, defaults};
 
 /// Returns the text of `file` with the nodes' addresses, ports and `removed` flags and the revision taken from
 /// `cluster`.
-pub fn with_places(file: &Path, cluster: &Cluster) -> Result<String, ConfigError> {
+pub fn with_addresses(file: &Path, cluster: &Cluster) -> Result<String, ConfigError> {
     let document = Document::read(file)?;
     let mut text = parse(&document)?;
     for (index, node) in cluster.nodes.iter().enumerate() {
@@ -225,11 +225,11 @@ key = "/keys/n1.key"
     fn only_what_changes_changes() {
         let (_directory, file) = written(TEXT);
         let mut cluster = crate::load_without_keys(&file).unwrap().cluster;
-        assert_eq!(with_places(&file, &cluster).unwrap(), TEXT);
+        assert_eq!(with_addresses(&file, &cluster).unwrap(), TEXT);
         cluster.revision = 7;
         cluster.nodes[1].address = "10.9.0.2".parse().unwrap();
         cluster.nodes[2].removed = true;
-        let text = with_places(&file, &cluster).unwrap();
+        let text = with_addresses(&file, &cluster).unwrap();
         let expected = TEXT
             .replace("10.0.0.132", "10.9.0.2")
             .replace("\"10.0.0.133\" }", "\"10.0.0.133\" , removed = true }");
@@ -238,7 +238,7 @@ key = "/keys/n1.key"
         replace(&file, &text).unwrap();
         assert_eq!(crate::load_without_keys(&file).unwrap().cluster, cluster);
         cluster.nodes[2].removed = false;
-        replace(&file, &with_places(&file, &cluster).unwrap()).unwrap();
+        replace(&file, &with_addresses(&file, &cluster).unwrap()).unwrap();
         assert_eq!(crate::load_without_keys(&file).unwrap().cluster, cluster);
     }
 
@@ -250,7 +250,7 @@ key = "/keys/n1.key"
         config.cluster.nodes[0].replication_port = 8000;
         config.cluster.nodes[0].control_port = 8001;
         config.cluster.revision = 1;
-        replace(&file, &with_places(&file, &config.cluster).unwrap()).unwrap();
+        replace(&file, &with_addresses(&file, &config.cluster).unwrap()).unwrap();
         assert_eq!(crate::load_without_keys(&file).unwrap(), config);
     }
 
@@ -259,7 +259,7 @@ key = "/keys/n1.key"
         let (_directory, file) = written(TEXT);
         let mut cluster = crate::load_without_keys(&file).unwrap().cluster;
         cluster.nodes[1].address = cluster.nodes[0].address;
-        let said = with_places(&file, &cluster).unwrap_err().to_string();
+        let said = with_addresses(&file, &cluster).unwrap_err().to_string();
         assert!(said.contains("for both n1 and n2"), "{said}");
     }
 

@@ -234,7 +234,7 @@ pub struct Timers {
     pub hold: Duration,
     /// How long nodes that may have lost unsynced entries in an unclean shutdown wait for the third node. After that,
     /// they elect a leader from their durable logs alone.
-    pub forgetful_wait: Duration,
+    pub unclean_wait: Duration,
     /// If a write to the store's disk takes longer than this, an active node hands its role over.
     pub disk_stall: Duration,
 }

@@ -102,7 +102,8 @@ pub(crate) struct Timers {
     pub(crate) drift_permille: Option<u64>,
     pub(crate) grace_ms: Option<u64>,
     pub(crate) hold_ms: Option<u64>,
-    pub(crate) forgetful_wait_ms: Option<u64>,
+    #[serde(rename = "forgetful_wait_ms")]
+    pub(crate) unclean_wait_ms: Option<u64>,
     pub(crate) disk_stall_ms: Option<u64>,
 }
 

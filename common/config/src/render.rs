@@ -137,7 +137,7 @@ fn timers(out: &mut Writer, timers: &Timers) {
     );
     out.set("hold_ms", millis(timers.hold));
     out.comment("How long two nodes wait for the third after an unclean shutdown, before they elect a leader.");
-    out.set("forgetful_wait_ms", millis(timers.forgetful_wait));
+    out.set("forgetful_wait_ms", millis(timers.unclean_wait));
     out.comment("A log write that takes longer than this causes a switchover.");
     out.set("disk_stall_ms", millis(timers.disk_stall));
 }

@@ -90,14 +90,14 @@ fn timers(timers: &Timers) -> String {
         drift_permille,
         grace,
         hold,
-        forgetful_wait,
+        unclean_wait,
         disk_stall,
     } = timers;
     format!(
         "tick {} ms, heartbeat {heartbeat_ticks}, election {election_ticks}, drift {drift_permille}, grace {} ms, forgetful {} ms, disk stall {} ms, hold {} ms",
         ms(*tick),
         ms(*grace),
-        ms(*forgetful_wait),
+        ms(*unclean_wait),
         ms(*disk_stall),
         ms(*hold)
     )

@@ -16,10 +16,10 @@ pub(crate) fn check(document: &Document, raw: &raw::Timers) -> Timers {
         drift_permille: count("drift_permille", raw.drift_permille, default.drift_permille, 1..=100),
         grace: ms("grace_ms", raw.grace_ms, default.grace, 0..=60_000),
         hold: ms("hold_ms", raw.hold_ms, default.hold, 0..=3_600_000),
-        forgetful_wait: ms(
+        unclean_wait: ms(
             "forgetful_wait_ms",
-            raw.forgetful_wait_ms,
-            default.forgetful_wait,
+            raw.unclean_wait_ms,
+            default.unclean_wait,
             1000..=600_000,
         ),
         disk_stall: ms("disk_stall_ms", raw.disk_stall_ms, default.disk_stall, 500..=60_000),

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-const PLACES: [&str; 10] = [
+const DIRECTORIES: [&str; 10] = [
     "/dev",
     "/proc",
     "/run",
@@ -17,7 +17,7 @@ const PLACES: [&str; 10] = [
 const EXTENSIONS: [&str; 8] = ["err", "lck", "lock", "log", "pid", "swp", "swx", "tmp"];
 
 pub fn is_place(path: &Path) -> bool {
-    PLACES.iter().any(|place| path.starts_with(place))
+    DIRECTORIES.iter().any(|place| path.starts_with(place))
 }
 
 /// This includes rotated logs, and what editors and package managers leave next to a file.

@@ -39,7 +39,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Repairs the corruption that made this read fail with `Failure::Corrupt`. Calls `then` within a few seconds, when
     /// the repair is done or is not possible now. The call comes either at once on this thread, or on a thread that may
     /// block.
-    fn mend(&self, ino: Ino, offset: u64, len: usize, then: Box<dyn FnOnce() + Send>);
+    fn repair_range(&self, ino: Ino, offset: u64, len: usize, then: Box<dyn FnOnce() + Send>);
 
     fn xattrs(&self, ino: Ino) -> Result<Xattrs, Failure>;
 

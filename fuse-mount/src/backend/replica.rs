@@ -76,7 +76,7 @@ impl Backend for Handle {
         read(self, |store| store.read(ino, offset, len))
     }
 
-    fn mend(&self, ino: Ino, offset: u64, len: usize, then: Box<dyn FnOnce() + Send>) {
+    fn repair_range(&self, ino: Ino, offset: u64, len: usize, then: Box<dyn FnOnce() + Send>) {
         let corrupt = Corrupt { ino, offset, len, then };
         if let Err(corrupt) = self.repair_read(corrupt) {
             (corrupt.then)();

@@ -187,8 +187,8 @@ impl<B: Backend> Backend for Keeping<B> {
         self.inner.read(self.stored(ino), offset, len)
     }
 
-    fn mend(&self, ino: Ino, offset: u64, len: usize, then: Box<dyn FnOnce() + Send>) {
-        self.inner.mend(self.stored(ino), offset, len, then);
+    fn repair_range(&self, ino: Ino, offset: u64, len: usize, then: Box<dyn FnOnce() + Send>) {
+        self.inner.repair_range(self.stored(ino), offset, len, then);
     }
 
     fn xattrs(&self, ino: Ino) -> Result<Xattrs, Failure> {

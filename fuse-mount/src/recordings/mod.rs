@@ -249,7 +249,8 @@ impl Recordings {
         match self.backend.read(ino, offset, len) {
             Err(Failure::Corrupt) => {
                 let (repaired, wait) = channel::<()>();
-                self.backend.mend(ino, offset, len, Box::new(move || drop(repaired)));
+                self.backend
+                    .repair_range(ino, offset, len, Box::new(move || drop(repaired)));
                 let _ = wait.recv();
                 self.backend.read(ino, offset, len)
             }

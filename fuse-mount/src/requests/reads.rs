@@ -40,7 +40,7 @@ impl<B: Backend> Dispatcher<B> {
                 // Repair only once, so that a block that stays corrupt fails the read.
                 let may_repair = false;
                 let again = move || then.read_by(deadline_ms, also, (ino, offset, len), may_repair);
-                dispatcher.backend.mend(ino, offset, len, Box::new(again));
+                dispatcher.backend.repair_range(ino, offset, len, Box::new(again));
             } else if let Some(reply) = also.take() {
                 dispatcher.answer(deadline_ms, reply, data, |data, reply| {
                     traffic::count_read(data.len());

@@ -78,7 +78,7 @@ fn a_disk_that_answers_no_reader_holds_up_neither_them_for_ever_nor_who_writes()
 }
 
 #[test]
-fn a_read_that_waits_for_mending_ends_by_its_deadline() {
+fn a_read_that_waits_for_repair_ends_by_its_deadline() {
     let fs = Fixture::with(Options {
         deadline: Duration::from_millis(500),
         ..Options::default()
@@ -86,7 +86,7 @@ fn a_read_that_waits_for_mending_ends_by_its_deadline() {
     fs::write(fs.path("a"), "x").unwrap();
     let file = File::open(fs.path("a")).unwrap();
     fs::write("/proc/sys/vm/drop_caches", "1").unwrap();
-    fs.backend.rot();
+    fs.backend.corrupt();
     let start = now_ms();
     assert_eq!(errno(file.read_exact_at(&mut [0], 0)), libc::EIO);
     let took = now_ms() - start;

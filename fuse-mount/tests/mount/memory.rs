@@ -81,7 +81,7 @@ struct State {
     mute: bool,
     reads_begun: usize,
     corrupt: bool,
-    mending: Vec<Box<dyn FnOnce() + Send>>,
+    repairs: Vec<Box<dyn FnOnce() + Send>>,
     reaps: Vec<Ino>,
     unsealed: Arc<AtomicUsize>,
 }
@@ -144,7 +144,7 @@ impl Memory {
     }
 
     /// Makes all file data corrupt. Requests for a repair never complete, as if no peer answered.
-    pub(crate) fn rot(&self) {
+    pub(crate) fn corrupt(&self) {
         self.state().corrupt = true;
     }
 
@@ -350,8 +350,8 @@ impl Backend for Memory {
         Ok(state.meta.0.range(range).take(limit).map(child).collect())
     }
 
-    fn mend(&self, _: Ino, _: u64, _: usize, then: Box<dyn FnOnce() + Send>) {
-        self.state().mending.push(then);
+    fn repair_range(&self, _: Ino, _: u64, _: usize, then: Box<dyn FnOnce() + Send>) {
+        self.state().repairs.push(then);
     }
 
     fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, Failure> {

@@ -48,7 +48,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         sums: vec![0; 32].into(),
         data: bytes::Bytes::new(),
     };
-    let mend = repair::MendRequest {
+    let request = repair::MendRequest {
         as_of: 9,
         blocks: vec![repair::BlockChange {
             ino: 2,
@@ -78,7 +78,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let record = br#"{"began_unix_ms":5,"ended_unix_ms":3,"next":"6200","keys":7,"bytes":4096,"found":1,"mended":1}"#;
     let mut all = vec![
         of(1, &blocks.encode_to_vec()),
-        of(2, &mend.encode_to_vec()),
+        of(2, &request.encode_to_vec()),
         of(3, &members.encode_to_vec()),
         ("notes", record.to_vec()),
         (

@@ -37,7 +37,7 @@ pub(crate) fn options(config: &Config) -> Options {
         lease: timers.lease(),
         grace: timers.grace,
         hold: timers.hold,
-        forgetful_wait: timers.forgetful_wait,
+        unclean_wait: timers.unclean_wait,
         disk_stall: timers.disk_stall,
         vip_wait: config
             .vip

@@ -192,12 +192,12 @@ impl Supervisor {
             Ok(unfinished) => unfinished,
             Err(error) => return vec![unreadable("procedure", &self.config_file.with_file_name(""), &error)],
         };
-        let is_stranded = unfinished.iter().all(|files| files.name != RESTORE) && self.inherits_restore();
+        let is_orphaned = unfinished.iter().all(|files| files.name != RESTORE) && self.inherits_restore();
         let is_needed =
-            |name: &String| (is_stranded && name == RESTORE) || unfinished.iter().any(|files| files.name == *name);
+            |name: &String| (is_orphaned && name == RESTORE) || unfinished.iter().any(|files| files.name == *name);
         self.workers
             .retain(|name, worker| worker.is_running() || is_needed(name));
-        if is_stranded {
+        if is_orphaned {
             let progress = Progress {
                 command: "backup restore".to_owned(),
                 ..Progress::default()

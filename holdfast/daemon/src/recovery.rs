@@ -80,12 +80,12 @@ impl Recorder {
     }
 }
 
-pub(crate) struct FoundingService(pub(crate) Arc<LocalNode>);
+pub(crate) struct BootstrapService(pub(crate) Arc<LocalNode>);
 
 #[tonic::async_trait]
-impl Founding for FoundingService {
+impl Founding for BootstrapService {
     async fn confirm(&self, request: Request<ConfirmRequest>) -> Result<Response<Done>, Status> {
-        let confirmed = self.0.handle.confirm_founding(request.get_ref().dry_run).await;
+        let confirmed = self.0.handle.confirm_bootstrap(request.get_ref().dry_run).await;
         confirmed.map_err(|refusal| Status::failed_precondition(format!("{refusal}. Nothing was changed")))?;
         Ok(Response::new(Done {}))
     }

@@ -61,7 +61,7 @@ use crate::local_files::LocalFilesService;
 use crate::membership::{self, MembershipService};
 use crate::mounts::{self, Mounts};
 use crate::operator::OperatorService;
-use crate::recovery::{self, FoundingService, MovesService};
+use crate::recovery::{self, BootstrapService, MovesService};
 use crate::repair::{self, RepairService, Repairer};
 use crate::replacement::Replacements;
 use crate::resync::{Offers, ResyncService};
@@ -190,7 +190,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, replacements: &Replacements) -> (Rout
             register: register.clone(),
         }))
         .add_service(WaitingOrdersServer::new(WaitingService::new(register.clone())))
-        .add_service(FoundingServer::new(FoundingService(local.clone())))
+        .add_service(FoundingServer::new(BootstrapService(local.clone())))
         .add_service(holdfast_backup::service::server(&parts.register))
         .add_service(RecordingsServer::from_arc(parts.recordings.clone()))
         .add_service(AgentServer::new(AgentService(parts.agent.clone())));

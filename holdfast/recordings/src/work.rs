@@ -1,4 +1,4 @@
-//! The state that all work on recordings shares on the active node: the archiver, the periodic upkeep and the
+//! The state that all work on recordings shares on the active node: the archiver, the periodic housekeeping and the
 //! operator's commands.
 //!
 //! A *copy* is the record of one content of a recording in an archive, and the *catalog* is the replicated list of all

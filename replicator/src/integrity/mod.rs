@@ -6,7 +6,7 @@
 //!
 //! Nothing here has a clock, a channel, a socket or a runtime. [`Trust`], [`DigestWatch`] and [`Damage`] are plain
 //! state machines. Procedures with many steps are `async` functions that reach the world only through [`Environment`],
-//! which the daemon and the simulator both implement. See `docs/internals/adr/0014-mending.md`.
+//! which the daemon and the simulator both implement. See `docs/internals/adr/0014-repair.md`.
 
 pub mod check;
 pub mod compare;

@@ -207,7 +207,7 @@ mod tests {
     fn a_corrupt_file_makes_its_own_replica_untrusted_until_a_peer_knows_better() {
         let disk = SimDisk::new();
         after_resync().save(&disk, 7).unwrap();
-        disk.rot(FILE, 12).unwrap();
+        disk.corrupt(FILE, 12).unwrap();
         let mut trust = Trust::load(&disk, 7, N1).unwrap();
         trust.merge(&Trust::default());
         assert_eq!(trust.distrust().resynced, Some(N1));

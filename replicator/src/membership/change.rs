@@ -155,9 +155,9 @@ impl Snapshot {
 
     /// Returns why `node` cannot be part of the quorum now, or `None` if it can.
     fn hindrance(&self, node: NodeId, member: &Member) -> Option<Hindrance> {
-        let (role, is_forgetful) = match self.answer(node) {
+        let (role, has_unclean_start) = match self.answer(node) {
             _ if member.removed => return Some(Hindrance::Removed),
-            _ if node == self.id => (self.role, self.is_forgetful),
+            _ if node == self.id => (self.role, self.has_unclean_start),
             None => return Some(Hindrance::Silent),
             Some(status) if status.copy.is_some() => return Some(Hindrance::Resyncing),
             Some(status) => (status.role(), status.forgetful),
@@ -165,7 +165,7 @@ impl Snapshot {
         match role {
             Role::Halted => Some(Hindrance::Halted),
             Role::Starting => Some(Hindrance::Starting),
-            _ if is_forgetful => Some(Hindrance::NotVoting),
+            _ if has_unclean_start => Some(Hindrance::NotVoting),
             Role::CatchingUp => Some(Hindrance::CatchingUp),
             // A node can answer on its control port and still take no part, for example just after a move.
             _ if node != self.id && !self.is_connected(node) => Some(Hindrance::Disconnected),

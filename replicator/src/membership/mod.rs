@@ -2,7 +2,7 @@
 //! change an operator may make, which revision the change gets, and when a node adopts a peer's membership.
 //!
 //! The membership is in each node's configuration file, not in the log
-//! (docs/internals/adr/0017-places-and-certificates.md). Everything here is a function of a [`Snapshot`] of what one
+//! (docs/internals/adr/0017-addresses-and-certificates.md). Everything here is a function of a [`Snapshot`] of what one
 //! node knows. Nothing reads a file, a clock or a socket.
 
 mod change;
@@ -32,7 +32,7 @@ pub struct Snapshot {
     /// True if the disk has failed, so that this node no longer listens to its peers.
     pub is_out: bool,
     /// True while this node does not vote after an unclean shutdown.
-    pub is_forgetful: bool,
+    pub has_unclean_start: bool,
     pub role: holdfast_proto::control::Role,
     pub active: Option<NodeId>,
     pub peers: BTreeMap<NodeId, Peer>,
@@ -130,7 +130,7 @@ mod tests {
             is_data_elsewhere: false,
             is_recovering: false,
             is_out: false,
-            is_forgetful: false,
+            has_unclean_start: false,
             role: Role::Active,
             active: Some(NodeId(1)),
             peers: [(N2, peer.clone()), (N3, peer)].into(),

@@ -9,8 +9,8 @@
 //!    unclean shutdown, whether it serves alone, the receiver's lag and its report about the third node.
 //! 3. `Node::advertise_stores` adds what this node knows about the stores, which differs for each receiver.
 //!
-//! A handshake does not pass through the core. It takes this node's history and standing from `Lineage`, which
-//! `Node::update_standing` keeps current.
+//! A handshake does not pass through the core. It takes this node's history and store state from `Lineage`, which
+//! `Node::update_store_state` keeps current.
 
 use super::Node;
 use super::history::relation::Relation;
@@ -44,13 +44,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.core.suspended = self.suspended_in_last_round;
         self.core.disk_stalled = self.stall.is_disk_stalled;
 
-        // `update_standing` reads these at each tick. `on_probe` adds the history of a file system that has just begun.
+        // `update_store_state` reads these at each tick. `on_probe` adds the history of a file system that has just
+        // begun.
         self.core.history = self.own_store.history;
         self.core.stage = self.own_store.stage;
         self.core.tip = self.own_store.tip;
 
-        // `confirm_founding` sets this for an operator, and `update_founding` clears it.
-        self.core.founding_confirmed = self.founding_confirmed;
+        // `confirm_bootstrap` sets this for an operator, and `update_bootstrap` clears it.
+        self.core.bootstrap_confirmed = self.bootstrap_confirmed;
     }
 
     /// Fills in the fields of a state message that concern the stores. `record` is this node's record of the receiver.

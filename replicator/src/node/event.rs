@@ -2,7 +2,7 @@
 
 use super::status::view::View;
 use super::worker::{ApplyWork, KeysWanted, LogWork, RepairWork, Report};
-use super::{AgentFacts, CheckError, DrillError, FoundingError, ReplyTo, SwitchoverError};
+use super::{AgentFacts, BootstrapError, CheckError, DrillError, ReplyTo, SwitchoverError};
 use crate::id::NodeId;
 use crate::raft::core::Leadership;
 use crate::raft::lease::Timing;
@@ -125,9 +125,9 @@ pub enum Command {
         done: ReplyTo<Result<u64, DrillError>>,
     },
     /// An operator confirms that the empty nodes may create a file system.
-    ConfirmFounding {
+    ConfirmBootstrap {
         dry_run: bool,
-        done: ReplyTo<Result<(), FoundingError>>,
+        done: ReplyTo<Result<(), BootstrapError>>,
     },
     /// Sequences an entry at which each replica hashes one part of its state.
     Check {

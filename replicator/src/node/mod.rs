@@ -52,7 +52,7 @@ pub use active::switchover_driver::SwitchoverError;
 pub use config::{Config, Limits};
 pub use disk::{disk_health, retention};
 pub use event::{Action, Actions, Command, Event, Handshake, Observation, PeerEvent, Phase};
-pub use history::founding::FoundingError;
+pub use history::bootstrap::BootstrapError;
 pub use history::{lineage, store_ids};
 pub(crate) use history::{lineage_files, relation, service, span};
 pub use lineage_files::record_confirmation;
@@ -100,10 +100,10 @@ pub struct Node<D: Disk, M: Meta> {
     /// Batches the committed entries for the apply worker.
     apply_buffer: ApplyBuffer,
     store_ids: store_ids::StoreIds,
-    own_store: history::standing::OwnStore,
+    own_store: history::store_state::OwnStore,
     /// True while an operator's confirmation that empty nodes may create a file system is in force (see
-    /// `history::founding`).
-    founding_confirmed: bool,
+    /// `history::bootstrap`).
+    bootstrap_confirmed: bool,
     /// The bytes of the log that entries may use. The rest is kept for votes.
     log_capacity: u64,
 

@@ -1,5 +1,5 @@
 //! Handles the handshakes, connections and messages of the peers. It ignores a peer whose store is not the known one
-//! (see `history::store_ids`), or whose data conflicts with this node's (see `history::standing`).
+//! (see `history::store_ids`), or whose data conflicts with this node's (see `history::store_state`).
 //!
 //! A *withdrawn* node has left the cluster until its next start (see `Node::withdraw`).
 
@@ -24,7 +24,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 let view = self.peer_view(peer);
                 view.up = true;
                 view.down = None;
-                self.update_founding();
+                self.update_bootstrap();
             }
             PeerEvent::Disconnected { why } => self.on_disconnected(peer, why),
             PeerEvent::Message(message) => self.on_message(peer, message),
@@ -43,7 +43,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.core.data_elsewhere = true;
             self.shared.lineage.record_peer_with_data(&self.name(peer));
         }
-        self.core.greeted(peer.0, handshake.timing, joined);
+        self.core.on_handshake(peer.0, handshake.timing, joined);
         // A leader has every committed entry, so a known store whose resync ended beyond its log comes from another
         // history or fork. Its index is forgotten before the check below, so that any resynced store may replace it.
         let is_ahead = |(id, joined)| id == peer.0 && joined > self.core.last();
@@ -60,11 +60,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         let view = self.peer_view(peer);
         view.succeeds = handshake.succeeds.into();
-        view.has_greeted = true;
+        view.has_handshake = true;
         view.has_data = handshake.history != 0 || handshake.tip.is_some();
         self.shared.lineage.hear_store(&Report {
             id: peer.0,
-            store: store_ids::print(store_id),
+            store: store_ids::fingerprint(store_id),
             history: handshake.history,
             ancestry: Ancestry(handshake.tip.iter().map(span::decode).collect()),
             ..Report::default()

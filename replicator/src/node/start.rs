@@ -75,7 +75,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             hashes: opened.store.hashes.clone(),
         };
         core.set_vip_after_lease(config.vip_wait_ms);
-        // A node that has ever known a file system must not create an empty one unasked (see `history::founding`).
+        // A node that has ever known a file system must not create an empty one unasked (see `history::bootstrap`).
         core.data_elsewhere = config.was_member || shared.lineage.elsewhere().is_some();
         core.grace_ms = config.grace_ms;
         core.hold_ms = config.hold_ms;
@@ -120,7 +120,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             core,
             store_ids,
             own_store: Default::default(),
-            founding_confirmed: false,
+            bootstrap_confirmed: false,
             now,
             actions: Vec::new(),
             started_ms: now.boot_ms,
@@ -159,9 +159,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
             view: Arc::new(view),
         };
         let apply = ApplyWorker::new(shared.clone(), applier);
-        // The handshake needs this node's standing. That cannot wait for the first tick, because a peer may connect
+        // The handshake needs this node's store state. That cannot wait for the first tick, because a peer may connect
         // before it. This is also the first call of `advertise`, so it must precede the first step.
-        node.update_standing();
+        node.update_store_state();
         Ok(Started {
             node,
             apply,
@@ -221,7 +221,7 @@ fn core_config<D: Disk, M: Meta>(
         heartbeat_ticks: config.heartbeat_ticks,
         lease_ms: config.lease_ms,
         silent_ticks: u32::try_from(silent_ms.div_ceil(config.tick_ms)).unwrap_or(u32::MAX),
-        forgetful_wait_ms: config.unclean_wait_ms,
+        unclean_wait_ms: config.unclean_wait_ms,
         seed: config.seed,
         sizes: Sizes::of_log(shared.log_bytes),
     })

@@ -123,7 +123,7 @@ fn empty_core(id: u64, log: &LogReader<SimDisk>) -> TestCore {
         heartbeat_ticks: 2,
         lease_ms: 900,
         silent_ticks: 20 * id as u32,
-        forgetful_wait_ms: 1000,
+        unclean_wait_ms: 1000,
         seed: id,
         sizes: Sizes::of_log(1 << 30),
     };

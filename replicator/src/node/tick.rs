@@ -26,7 +26,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.ticks += 1;
 
         // The history comes first, because a node whose store is obsolete must withdraw and do none of the rest.
-        self.update_standing();
+        self.update_store_state();
         self.stand_down_if_obsolete();
         if self.withdrawn {
             return self.publish();
@@ -42,7 +42,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         // Update what this node knows about itself. `update_log_bypass` depends on the room, and `update_stall` can
         // clear a fault before `update_disk_trouble` reads it.
         self.return_to_quorum();
-        self.update_founding();
+        self.update_bootstrap();
         self.update_room();
         self.update_log_bypass();
         self.update_stall();
@@ -127,7 +127,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// Updates `disk_trouble` with the disk's current fault, or with `Fault::Mending` for a while after the last one.
+    /// Updates `disk_trouble` with the disk's current fault, or with `Fault::Recovering` for a while after the last
+    /// one.
     fn update_disk_trouble(&mut self) {
         // The disk's clock counts ticks, so that a paused machine does not blame its disk.
         self.shared.health.tick(self.ticks * self.config.tick_ms);
@@ -148,7 +149,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         let recovering = (now_ms < self.disk_distrusted_until_ms).then(|| DiskTrouble {
             for_ms: now_ms + DISTRUST_MS - self.disk_distrusted_until_ms,
-            fault: Fault::Mending,
+            fault: Fault::Recovering,
         });
         self.disk_trouble = current.or(recovering);
     }

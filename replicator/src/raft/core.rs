@@ -83,7 +83,7 @@ pub struct CoreConfig {
     /// until then. It is at least `election_ticks`.
     pub silent_ticks: u32,
     /// How long two nodes wait for the third after an unclean shutdown (see `raft::unclean_start`).
-    pub forgetful_wait_ms: u64,
+    pub unclean_wait_ms: u64,
     /// A value that is unique to this start. It seeds the election timeouts and tells starts apart.
     pub seed: u64,
     pub sizes: Sizes,
@@ -302,11 +302,11 @@ pub struct Core<O: OldEntries> {
     /// True if the cluster is known to have had a file system.
     pub data_elsewhere: bool,
     /// True while this store is empty and no connected peer has the data.
-    pub(crate) may_found: bool,
+    pub(crate) may_bootstrap: bool,
     /// True until both peers have shown an empty store.
     pub(crate) peer_may_have_data: bool,
     /// This field and the next two are sent to the peers. `NodeState` in `stream.proto` describes them.
-    pub(crate) founding_confirmed: bool,
+    pub(crate) bootstrap_confirmed: bool,
     pub(crate) stage: Stage,
     pub(crate) tip: Option<Span>,
     /// Identifies this node's file system (see `node::history::lineage`). It is zero if there is none yet.
@@ -358,7 +358,7 @@ impl<O: OldEntries> Core<O> {
         let node = RawNode::new(&raft_config, log, &slog::Logger::root(slog::Discard, slog::o!()))?;
 
         // After an unclean shutdown, the node may have lost entries that it had confirmed as received.
-        let unclean_start = (!start.clean).then(|| UncleanStart::new(config.forgetful_wait_ms));
+        let unclean_start = (!start.clean).then(|| UncleanStart::new(config.unclean_wait_ms));
         // At a restart raft-rs forgets which leader it followed, but that leader's lease may still be valid. A store
         // that has never seen a term has not followed any leader.
         let silent_until_tick = if hard_state.term.0 == 0 {
@@ -423,8 +423,8 @@ impl<O: OldEntries> Core<O> {
             yields_since_ms: None,
             data_elsewhere: false,
             peer_may_have_data: false,
-            may_found: false,
-            founding_confirmed: false,
+            may_bootstrap: false,
+            bootstrap_confirmed: false,
             stage: Stage::Unknown,
             tip: None,
             history: 0,
@@ -557,7 +557,7 @@ impl<O: OldEntries> Core<O> {
     }
 
     /// Records a peer's timers and the index at which its last resync ended, as reported in the handshake.
-    pub fn greeted(&mut self, peer: u64, timing: Timing, joined: u64) {
+    pub fn on_handshake(&mut self, peer: u64, timing: Timing, joined: u64) {
         if let Some(known) = self.peers.get_mut(&peer) {
             known.timing = timing;
             known.joined = joined;

@@ -117,55 +117,58 @@ mod tests {
 
     #[test]
     fn with_all_three_present_only_the_longest_log_may_win() {
-        let forgetful = UncleanStart::new(10_000);
-        assert_eq!(forgetful.permits(0, OWN, OWN, &[LONGER, OWN]), Permission::No);
-        assert_eq!(forgetful.permits(0, LONGER, OWN, &[LONGER, OWN]), Permission::All);
+        let unclean_start = UncleanStart::new(10_000);
+        assert_eq!(unclean_start.permits(0, OWN, OWN, &[LONGER, OWN]), Permission::No);
+        assert_eq!(unclean_start.permits(0, LONGER, OWN, &[LONGER, OWN]), Permission::All);
     }
 
     #[test]
     fn the_durable_logs_decide_only_after_waiting_with_one_peer_present() {
-        let mut forgetful = UncleanStart::new(10_000);
-        forgetful.observe(0, 0);
-        assert_eq!(forgetful.permits(60_000, OWN, OWN, &[]), Permission::No);
-        forgetful.observe(60_000, 1);
-        assert_eq!(forgetful.permits(69_999, OWN, OWN, &[OWN]), Permission::No);
-        assert_eq!(forgetful.permits(70_000, OWN, OWN, &[OWN]), Permission::DurableAlone);
+        let mut unclean_start = UncleanStart::new(10_000);
+        unclean_start.observe(0, 0);
+        assert_eq!(unclean_start.permits(60_000, OWN, OWN, &[]), Permission::No);
+        unclean_start.observe(60_000, 1);
+        assert_eq!(unclean_start.permits(69_999, OWN, OWN, &[OWN]), Permission::No);
+        assert_eq!(
+            unclean_start.permits(70_000, OWN, OWN, &[OWN]),
+            Permission::DurableAlone
+        );
     }
 
     #[test]
     fn the_wait_restarts_when_the_third_node_appears() {
-        let mut forgetful = UncleanStart::new(10_000);
-        forgetful.observe(0, 1);
-        forgetful.observe(9_000, 2);
-        forgetful.observe(20_000, 1);
-        assert_eq!(forgetful.permits(20_000, OWN, OWN, &[OWN]), Permission::No);
+        let mut unclean_start = UncleanStart::new(10_000);
+        unclean_start.observe(0, 1);
+        unclean_start.observe(9_000, 2);
+        unclean_start.observe(20_000, 1);
+        assert_eq!(unclean_start.permits(20_000, OWN, OWN, &[OWN]), Permission::No);
     }
 
     #[test]
     fn the_wait_for_a_third_node_that_is_never_elected_is_bounded() {
-        let mut forgetful = UncleanStart::new(10_000);
+        let mut unclean_start = UncleanStart::new(10_000);
         for now_ms in (0..30_000).step_by(1000) {
-            forgetful.observe(now_ms, 1 + (now_ms / 1000 % 2) as usize);
-            assert_eq!(forgetful.permits(now_ms, OWN, OWN, &[OWN, LONGER]), Permission::No);
+            unclean_start.observe(now_ms, 1 + (now_ms / 1000 % 2) as usize);
+            assert_eq!(unclean_start.permits(now_ms, OWN, OWN, &[OWN, LONGER]), Permission::No);
         }
         assert_eq!(
-            forgetful.permits(30_000, OWN, OWN, &[OWN, LONGER]),
+            unclean_start.permits(30_000, OWN, OWN, &[OWN, LONGER]),
             Permission::DurableAlone
         );
-        forgetful.leader_spoke(3, 12);
-        forgetful.observe(31_000, 2);
-        assert_eq!(forgetful.permits(31_000, OWN, OWN, &[OWN, LONGER]), Permission::No);
+        unclean_start.leader_spoke(3, 12);
+        unclean_start.observe(31_000, 2);
+        assert_eq!(unclean_start.permits(31_000, OWN, OWN, &[OWN, LONGER]), Permission::No);
     }
 
     #[test]
     fn a_leader_of_a_new_term_sets_a_new_catch_up_target() {
-        let mut forgetful = UncleanStart::new(10_000);
-        forgetful.leader_spoke(3, 100);
-        forgetful.leader_spoke(3, 120);
-        forgetful.holds(3, 100);
-        assert!(forgetful.is_cured(3));
-        forgetful.leader_spoke(4, 130);
-        forgetful.holds(3, 140);
-        assert!(!forgetful.is_cured(4));
+        let mut unclean_start = UncleanStart::new(10_000);
+        unclean_start.leader_spoke(3, 100);
+        unclean_start.leader_spoke(3, 120);
+        unclean_start.holds(3, 100);
+        assert!(unclean_start.is_cured(3));
+        unclean_start.leader_spoke(4, 130);
+        unclean_start.holds(3, 140);
+        assert!(!unclean_start.is_cured(4));
     }
 }

@@ -157,7 +157,7 @@ impl BlockAnswers {
         self.has_repair_failed = !are_intact;
         if are_intact {
             for (ino, number) in blocks {
-                reader.was_mended(*ino, *number);
+                reader.was_repaired(*ino, *number);
             }
         }
     }

@@ -72,7 +72,7 @@ impl Unleased {
     /// that it has confirmed.
     pub fn covers(&self, given_up: &GivenUp, now_ms: u64) -> bool {
         let follows = self.leader_heard_ms.is_some_and(|heard_ms| heard_ms + HERE_MS > now_ms);
-        let known = self.pinned == Some(store_ids::print(&given_up.store));
+        let known = self.pinned == Some(store_ids::fingerprint(&given_up.store));
         !self.is_out && !follows && self.checkpoint.is_some_and(|at| is_covered(given_up, known, at))
     }
 }
@@ -398,7 +398,7 @@ mod tests {
     fn a_resync_from_a_node_that_was_just_resynced_ends_no_earlier_than_that_one() {
         let node = resynced_node();
         let mut view = View::clone(node.view());
-        view.stores.insert(2, store_ids::print("aa"));
+        view.stores.insert(2, store_ids::fingerprint("aa"));
         assert_eq!(view.sequenced, 5);
         let request = BeginRequest {
             store: "aa".into(),
@@ -422,7 +422,7 @@ mod tests {
         let unleased = Unleased {
             is_out: false,
             leader_heard_ms: None,
-            pinned: Some(store_ids::print("aa")),
+            pinned: Some(store_ids::fingerprint("aa")),
             checkpoint: Some((Term(4), LogIndex(100))),
         };
         let empty = |store: &str| GivenUp {

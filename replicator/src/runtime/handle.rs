@@ -10,7 +10,7 @@ use crate::node::dropped::Dropped;
 use crate::node::lineage::Lineage;
 use crate::node::view::View;
 use crate::node::worker::RepairWork;
-use crate::node::{AgentFacts, CheckError, Command, DrillError, FoundingError, ReplyTo, SwitchoverError};
+use crate::node::{AgentFacts, BootstrapError, CheckError, Command, DrillError, ReplyTo, SwitchoverError};
 use crate::raft::core::Leadership;
 use crate::write::epoch::RoleEpoch;
 use crate::write::gate::Gate;
@@ -250,7 +250,7 @@ impl Handle {
     }
 
     /// Reports which node has a divergent replica, as far as the active node knows. It may be this node.
-    pub fn odd_one_out(&self, id: Option<u64>) {
+    pub fn set_divergent(&self, id: Option<u64>) {
         self.send(Command::Divergent(id.map(NodeId)));
     }
 
@@ -301,10 +301,10 @@ impl Handle {
     }
 
     /// Lets the empty nodes create a file system. With `dry_run`, it only checks that they could.
-    pub async fn confirm_founding(&self, dry_run: bool) -> Result<(), FoundingError> {
+    pub async fn confirm_bootstrap(&self, dry_run: bool) -> Result<(), BootstrapError> {
         let (done, outcome) = channel::one();
-        self.send(Command::ConfirmFounding { dry_run, done });
-        outcome.await.unwrap_or(Err(FoundingError::Stopping))
+        self.send(Command::ConfirmBootstrap { dry_run, done });
+        outcome.await.unwrap_or(Err(BootstrapError::Stopping))
     }
 
     /// Sequences a check of one part and returns its index. The result of each replica arrives on the channel.

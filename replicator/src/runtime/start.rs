@@ -54,7 +54,7 @@ pub struct Options {
     pub grace: Duration,
     /// How long it then keeps the PBX frozen before it gives up the role.
     pub hold: Duration,
-    pub forgetful_wait: Duration,
+    pub unclean_wait: Duration,
     pub vip_wait: Duration,
     /// How long the PBX's units may take to stop, one after the other.
     pub units_stop: Duration,
@@ -93,7 +93,7 @@ impl Options {
             lease_ms: ms(self.lease),
             grace_ms: ms(self.grace),
             hold_ms: ms(self.hold),
-            unclean_wait_ms: ms(self.forgetful_wait),
+            unclean_wait_ms: ms(self.unclean_wait),
             vip_wait_ms: ms(self.vip_wait),
             units_stop_ms: ms(self.units_stop),
             disk_stall_ms: ms(self.disk_stall),
@@ -179,9 +179,9 @@ impl Replica {
         // Load the retired keys before any connection is made, so that a replaced machine is refused from the start.
         tls.retired.set(register_file::retired_keys(&options.store));
         let members = options.peers().filter(|(id, ..)| !options.removed.contains(id));
-        let places = members.map(|(id, _, address)| (*id, *address)).collect();
+        let addresses = members.map(|(id, _, address)| (*id, *address)).collect();
         let (reach, reachable) = watch::channel(Arc::new(Reach {
-            places,
+            addresses,
             tls,
             rate_limit: None,
         }));

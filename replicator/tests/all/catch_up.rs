@@ -53,7 +53,7 @@ impl Node {
             heartbeat_ticks: 2,
             lease_ms: 900,
             silent_ticks: 20 * id as u32,
-            forgetful_wait_ms: 1000,
+            unclean_wait_ms: 1000,
             seed: id,
             sizes: Sizes::of_log(1 << 30),
         };

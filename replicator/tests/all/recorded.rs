@@ -135,7 +135,7 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
 }
 
 /// What only the beginning of a connection has.
-fn greetings() -> Vec<(&'static str, stream::Frame)> {
+fn handshakes() -> Vec<(&'static str, stream::Frame)> {
     let hello = stream::Hello {
         protocol: 2,
         cluster_id: "92f06b08e304a68837852a5b2e63d034".into(),
@@ -187,9 +187,9 @@ fn all() -> Vec<(&'static str, Vec<u8>)> {
         let (frame, payload) = wire::encode(message);
         (*name, written(&frame, &payload))
     });
-    let greetings = greetings();
-    let greetings = greetings.iter().map(|(name, frame)| (*name, written(frame, &[])));
-    messages.chain(greetings).collect()
+    let handshakes = handshakes();
+    let handshakes = handshakes.iter().map(|(name, frame)| (*name, written(frame, &[])));
+    messages.chain(handshakes).collect()
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn recorded_frames_mean_what_they_meant() {
         let frame = stream::Frame::decode(header).expect(name);
         assert_eq!(wire::decode(frame, payload), Ok(message), "{name}");
     }
-    for (name, frame) in greetings() {
+    for (name, frame) in handshakes() {
         let (header, _) = split(&recorded[name]);
         assert_eq!(stream::Frame::decode(header), Ok(frame), "{name}");
     }

@@ -50,7 +50,7 @@ fn core(start: CoreStart, unreadable: Option<u64>) -> Core<Stored> {
         heartbeat_ticks: 1,
         lease_ms: 190,
         silent_ticks: 5,
-        forgetful_wait_ms: 1000,
+        unclean_wait_ms: 1000,
         seed: 7,
         sizes: Sizes::of_log(1 << 30),
     };

@@ -124,7 +124,7 @@ proptest! {
     /// Well-formed frames whose content no healthy peer would send.
     #[test]
     fn odd_messages_never_panic(messages in vec(raft_message(), 1..40), ticks in 0u64..40) {
-        let config = CoreConfig { id: 1, peers: vec![2, 3], election_ticks: 5, heartbeat_ticks: 1, lease_ms: 190, silent_ticks: 5, forgetful_wait_ms: 1000, seed: 7, sizes: Sizes::of_log(1 << 30) };
+        let config = CoreConfig { id: 1, peers: vec![2, 3], election_ticks: 5, heartbeat_ticks: 1, lease_ms: 190, silent_ticks: 5, unclean_wait_ms: 1000, seed: 7, sizes: Sizes::of_log(1 << 30) };
         let start = CoreStart { clean: true, ..CoreStart::default() };
         let mut core = Core::new(config, start, NoDisk, 1).expect("an empty store");
         for now in 0..ticks {

@@ -105,8 +105,8 @@ impl SimDisk {
     }
 
     /// Flips the bits of one stored byte.
-    pub fn rot(&self, path: &str, offset: u64) -> io::Result<()> {
-        self.lock().rot(path, offset)
+    pub fn corrupt(&self, path: &str, offset: u64) -> io::Result<()> {
+        self.lock().corrupt(path, offset)
     }
 
     /// Lets `syncs` more syncs succeed, and makes the next one fail. The data of the failed sync never reaches the

@@ -238,7 +238,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
     }
 
     /// Notes that a block was repaired, so that the next request reads it from the disk again.
-    pub fn was_mended(&self, ino: Ino, number: u64) {
+    pub fn was_repaired(&self, ino: Ino, number: u64) {
         self.unreadable().remove(&(ino, number));
     }
 

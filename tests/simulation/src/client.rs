@@ -94,8 +94,8 @@ impl<T> Recipient<T> for Gone {
 
 type Answered = (Change, Result<(), Refusal>);
 
-fn keep_wrong(doubted: &mut Vec<Answered>, files: &Files) {
-    doubted.retain(|(change, answer)| !linearizable::is_right(*answer, change, files));
+fn keep_wrong(suspect: &mut Vec<Answered>, files: &Files) {
+    suspect.retain(|(change, answer)| !linearizable::is_right(*answer, change, files));
 }
 
 impl World {
@@ -305,8 +305,8 @@ impl World {
     /// correct.
     pub(super) fn logged(&mut self, id: u64, sequenced: Vec<Sequenced>) {
         let numbers: Vec<_> = sequenced.iter().map(|entry| self.unlogged(id, &entry.op)).collect();
-        let mut doubted = self.answered_without_entry(id, &numbers);
-        self.note_modes_in_place(id, &mut doubted);
+        let mut suspect = self.answered_without_entry(id, &numbers);
+        self.note_modes_in_place(id, &mut suspect);
         for (Sequenced { index, term, data, .. }, op) in sequenced.into_iter().zip(numbers) {
             let (index, term) = (index.0, term.0);
             let Some(running) = op.and_then(|op| self.clients.running.get_mut(&op)) else {
@@ -321,7 +321,7 @@ impl World {
             }
             let machine = &mut self.machines[id as usize - 1];
             let Some(files) = &mut machine.sequenced else { continue };
-            keep_wrong(&mut doubted, files);
+            keep_wrong(&mut suspect, files);
             let allowed = linearizable::is_allowed(&change, files);
             self.judge.judge(self.now_us, linearizable::PROMISE, allowed);
             let touched = touched(&change, files);
@@ -351,11 +351,11 @@ impl World {
             );
             machine.role_ops.push((index, term, touched, names));
             timeline.order.propose(index, term, change);
-            self.note_modes_in_place(id, &mut doubted);
+            self.note_modes_in_place(id, &mut suspect);
         }
         if let Some(files) = &self.machines[id as usize - 1].sequenced {
-            keep_wrong(&mut doubted, files);
-            if let Some((change, answer)) = doubted.first() {
+            keep_wrong(&mut suspect, files);
+            if let Some((change, answer)) = suspect.first() {
                 let facts = format!("n{id} answered {answer:?} to {change:?}, and made no entry");
                 self.judge.blame(self.now_us, linearizable::PROMISE, facts);
             }
@@ -363,7 +363,7 @@ impl World {
     }
 
     /// With `keep_ctime`, a chmod that finds its mode in place makes no entry. Its answer may wait for a standby.
-    fn note_modes_in_place(&mut self, id: u64, doubted: &mut Vec<Answered>) {
+    fn note_modes_in_place(&mut self, id: u64, suspect: &mut Vec<Answered>) {
         let Some(files) = self.machines[id as usize - 1]
             .sequenced
             .as_ref()
@@ -381,7 +381,7 @@ impl World {
                 running.was_in_place |= files.modes.get(&ino) == Some(&mode);
                 let is_own =
                     |it: &Change| matches!(it, Change::SetMode { ino: of, mode: to } if (*of, *to) == (ino, mode));
-                doubted.retain(|(change, answer)| !(running.was_in_place && answer.is_ok() && is_own(change)));
+                suspect.retain(|(change, answer)| !(running.was_in_place && answer.is_ok() && is_own(change)));
             }
         }
     }

@@ -152,7 +152,7 @@ impl FaultyDisk {
     }
 
     /// Ends all I/O errors and gives the disk its full size again.
-    pub fn mend(&self) {
+    pub fn clear_faults(&self) {
         let mut wires = self.wires();
         (wires.refuses, wires.unreadable, wires.good_syncs) = ([false; 3], false, None);
         drop(wires);
@@ -192,8 +192,8 @@ impl FaultyDisk {
         self.disk.space().is_ok_and(|space| space.total < LARGE)
     }
 
-    pub fn rot(&self, path: &str, offset: u64) -> bool {
-        self.disk.rot(path, offset).is_ok()
+    pub fn corrupt(&self, path: &str, offset: u64) -> bool {
+        self.disk.corrupt(path, offset).is_ok()
     }
 
     /// Redirects the next write of a data file to this path and offset. The write still reports success.
@@ -211,11 +211,11 @@ impl FaultyDisk {
     }
 
     /// Corrupts one byte of the log. Returns false if it found no written byte to corrupt.
-    pub fn rot_log(&self, dice: &mut Random) -> bool {
-        let harm = Harm::rot(&self.disk, dice).ok().flatten();
-        let has_rotted = harm.is_some();
+    pub fn corrupt_log(&self, dice: &mut Random) -> bool {
+        let harm = Harm::corrupt(&self.disk, dice).ok().flatten();
+        let is_corrupted = harm.is_some();
         self.wires().harms.extend(harm);
-        has_rotted
+        is_corrupted
     }
 
     /// Returns true if the log differs from what was written to it, or if its next write will be lost.

@@ -78,9 +78,9 @@ impl World {
             data: data.into(),
             by_one: false,
         };
-        let rot = &mut self.machines[id as usize - 1].rot;
-        rot.insert(ino);
-        rot.doubt(ino);
+        let corruption = &mut self.machines[id as usize - 1].corruption;
+        corruption.insert(ino);
+        corruption.mark_unverified(ino);
         let applied = self.replica(id).store.applied();
         let write = Write::Corrupt(Some(applied), vec![block]);
         self.daemon(id, write.into_command(Box::new(drop)).into());

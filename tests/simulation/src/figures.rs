@@ -22,7 +22,7 @@ pub struct Figures {
     /// How often a node was recovered from the state that its unfinished resync had kept.
     pub kept_states: u64,
     /// Corrupt blocks that were repaired with data from a peer.
-    pub mended: u64,
+    pub repaired: u64,
     /// How often the periodic comparison of the replicas' digests has reported a new or changed difference.
     pub alarms: u64,
     /// Divergent replicas that `holdfast check --repair` has repaired at the end of a run.
@@ -54,7 +54,7 @@ impl Figures {
         self.roles += other.roles;
         self.copies += other.copies;
         self.kept_states += other.kept_states;
-        self.mended += other.mended;
+        self.repaired += other.repaired;
         self.alarms += other.alarms;
         self.divergences_repaired += other.divergences_repaired;
         self.moves += other.moves;
@@ -89,7 +89,7 @@ impl fmt::Display for Figures {
             self.roles,
             self.copies,
             self.kept_states,
-            self.mended,
+            self.repaired,
             self.alarms,
             self.divergences_repaired,
             self.moves,

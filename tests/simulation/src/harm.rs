@@ -37,7 +37,7 @@ impl Harm {
     }
 
     /// Flips one bit in a non-zero byte of a random log segment. Returns `None` if that segment has no such byte.
-    pub fn rot(disk: &SimDisk, dice: &mut Random) -> io::Result<Option<Self>> {
+    pub fn corrupt(disk: &SimDisk, dice: &mut Random) -> io::Result<Option<Self>> {
         let paths: Vec<String> = disk
             .list(LOG)?
             .into_iter()

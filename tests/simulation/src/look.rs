@@ -13,10 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Compares a file's size and contents with the model. A read error is tolerated if the file is known to be corrupt or
-/// the disk `is_failing`. A file that `rot` marks as doubtful is not compared, because it may have wrong data with
-/// valid checksums.
-pub fn file(store: &Store, ino: Ino, model: &[u8], rot: &Corrupt, is_failing: bool) -> Result<(), String> {
-    if rot.is_doubtful(ino) {
+/// the disk `is_failing`. A file that `corruption` marks as unverified is not compared, because it may have wrong data
+/// with valid checksums.
+pub fn file(store: &Store, ino: Ino, model: &[u8], corruption: &Corrupt, is_failing: bool) -> Result<(), String> {
+    if corruption.is_unverified(ino) {
         return Ok(());
     }
     let size = match store.inode(ino) {
@@ -29,7 +29,7 @@ pub fn file(store: &Store, ino: Ino, model: &[u8], rot: &Corrupt, is_failing: bo
     let bytes = match store.read(ino, 0, model.len()) {
         Ok(bytes) => bytes,
         Err(ReadError::Store(StoreError::Corrupt { .. } | StoreError::InFlux { .. } | StoreError::Disk { .. }))
-            if is_failing || rot.contains(ino) =>
+            if is_failing || corruption.contains(ino) =>
         {
             return Ok(());
         }
@@ -50,7 +50,7 @@ pub fn file(store: &Store, ino: Ino, model: &[u8], rot: &Corrupt, is_failing: bo
 }
 
 /// Compares all names, file contents and attributes with the model.
-pub fn tree(store: &Store, model: &Files, rot: &Corrupt, is_failing: bool) -> Result<(), String> {
+pub fn tree(store: &Store, model: &Files, corruption: &Corrupt, is_failing: bool) -> Result<(), String> {
     let mut names = BTreeMap::new();
     for dir in model.directories.keys() {
         let listed = match store.readdir(*dir, 0, 10_000) {
@@ -73,7 +73,7 @@ pub fn tree(store: &Store, model: &Files, rot: &Corrupt, is_failing: bool) -> Re
         return Err(format!("names {names:?} are there, {:?} should be", model.names));
     }
     for (ino, bytes) in &model.files {
-        file(store, *ino, bytes, rot, is_failing)?;
+        file(store, *ino, bytes, corruption, is_failing)?;
         attributes(store, *ino, model)?;
     }
     model.directories.keys().try_for_each(|dir| counts(store, *dir, model))

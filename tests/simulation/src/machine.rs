@@ -106,7 +106,7 @@ pub struct Machine {
     pub away_until_us: u64,
     /// The disk returns I/O errors, or has done so since it was last repaired. Reads may therefore fail.
     pub has_faulty_reads: bool,
-    pub rot: Corrupt,
+    pub corruption: Corrupt,
     /// The store has not been discarded. This is false from the loss of the disk or the start of a resync until the
     /// resync is complete.
     pub whole: bool,
@@ -180,7 +180,7 @@ impl Machine {
             disk_held_us: 0,
             away_until_us: 0,
             has_faulty_reads: false,
-            rot: Corrupt::default(),
+            corruption: Corrupt::default(),
             whole: true,
             stored: BTreeMap::new(),
             shadow: Shadow::default(),
@@ -220,7 +220,7 @@ impl Machine {
     }
 
     pub fn is_undamaged(&self) -> bool {
-        self.rot.is_empty() && !self.is_tampered && !self.disk.is_harmed()
+        self.corruption.is_empty() && !self.is_tampered && !self.disk.is_harmed()
     }
 
     pub fn is_copying(&self) -> bool {
@@ -298,7 +298,7 @@ impl Machine {
     pub fn forget_process(&mut self, power: bool, random: &mut Random) {
         self.daemon = None;
         self.start += 1;
-        self.rot.process_ended();
+        self.corruption.process_ended();
         (self.sequenced, self.memory) = Default::default();
         self.role_ops.clear();
         self.daemon_frozen_us = 0;
@@ -327,7 +327,7 @@ impl Machine {
         self.disk = FaultyDisk::default();
         self.meta = SimMeta::new();
         self.store_ids = StoreIdFile::default();
-        self.rot = Corrupt::default();
+        self.corruption = Corrupt::default();
         self.is_tampered = false;
         self.applied_before = 0;
         self.stored.clear();

@@ -22,10 +22,10 @@ pub struct Operator {
     pub may_recover: bool,
     /// The node that the operator last saw active, if any, and since when that has been so.
     seen: Option<(Option<u64>, u64)>,
-    is_founding: bool,
+    is_bootstrapping: bool,
 }
 
-fn standing_orders() -> Vec<String> {
+fn orders_in_force() -> Vec<String> {
     let drains = ["n1", "n2", "n3"].map(|node| Key::Drain(node).to_string());
     [&[Key::Stop, Key::Maintenance].map(|key| key.to_string())[..], &drains].concat()
 }
@@ -39,10 +39,10 @@ impl World {
         let (_, since_us) = *self.operator.seen.insert(seen.unwrap_or((active, now_us)));
         match active {
             Some(id) if now_us >= since_us + SETTLED_US => self.empty_other_side(id),
-            Some(_) => self.operator.is_founding = false,
-            None if self.operator.is_founding => {
+            Some(_) => self.operator.is_bootstrapping = false,
+            None if self.operator.is_bootstrapping => {
                 let (dry_run, done) = (false, Box::new(drop));
-                self.daemon(1, Command::ConfirmFounding { dry_run, done }.into());
+                self.daemon(1, Command::ConfirmBootstrap { dry_run, done }.into());
             }
             None if self.operator.may_recover && now_us >= since_us + PATIENCE_US => self.recover_best_store(),
             None => {}
@@ -51,7 +51,7 @@ impl World {
 
     pub(super) fn give_placement_order(&mut self, id: u64, dice: &mut Random) {
         let keys = [
-            standing_orders(),
+            orders_in_force(),
             [Key::Restart, Key::Clear, Key::Waiting]
                 .map(|key| key.to_string())
                 .into(),
@@ -79,7 +79,7 @@ impl World {
     }
 
     fn take_orders_back(&mut self) {
-        for (id, key) in (1..=3).flat_map(|id| standing_orders().into_iter().map(move |key| (id, key))) {
+        for (id, key) in (1..=3).flat_map(|id| orders_in_force().into_iter().map(move |key| (id, key))) {
             let is_on = self
                 .register(id)
                 .copy
@@ -157,6 +157,6 @@ impl World {
     pub(super) fn found_anew(&mut self) {
         self.fork(&[1, 2, 3], 0, true);
         self.timeline_mut(1).order.forget_proposals();
-        self.operator.is_founding = true;
+        self.operator.is_bootstrapping = true;
     }
 }

@@ -50,7 +50,7 @@ pub enum Kind {
     Misdirect,
     /// The disk confirms a write to the log but never does it.
     LogWriteLost,
-    LogRots,
+    LogCorruption,
     /// The PBX crashes and cannot be started for a while, either on the active node or on all nodes.
     PbxFails,
     /// The disks of both standbys hang for longer than a request may wait.
@@ -60,9 +60,9 @@ pub enum Kind {
     /// The answers to the active node's heartbeats are delayed, and then the node is cut off.
     LateAnswers,
     /// A standby loses entries that it had confirmed, and is then stopped gracefully. The other standby lacks them too.
-    StopsForgetful,
+    StopsAfterCrash,
     /// A block becomes corrupt, and clients overwrite it while it is being repaired.
-    RotUnderWrites,
+    CorruptionUnderWrites,
     /// Writes to the store's small files fail, such as the checkpoint and the marker files.
     MarksRefuse,
     /// One sync fails. Its data stays in the page cache and is marked clean, but never reaches the disk.
@@ -101,8 +101,8 @@ impl Kind {
         Self::StandbysHang,
         Self::RoleComesBack,
         Self::LateAnswers,
-        Self::StopsForgetful,
-        Self::RotUnderWrites,
+        Self::StopsAfterCrash,
+        Self::CorruptionUnderWrites,
         Self::CutOffThenHung,
     ];
 
@@ -226,7 +226,7 @@ impl Plan {
 fn harm_logs(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
     let mut random = Random::of(seed, 2);
     if random.chance(400) {
-        let kind = |random: &mut Random| random.one_of(&[Kind::LogWriteLost, Kind::LogRots]);
+        let kind = |random: &mut Random| random.one_of(&[Kind::LogWriteLost, Kind::LogCorruption]);
         add(&mut random, 6, SECOND..ends_us, kind, faults);
     }
 }

@@ -213,8 +213,8 @@ impl Environment for Port {
             for (ino, outcome) in corrupt.into_iter().zip(noted) {
                 world.tell(&format!("n{id}: repair of a block of inode {ino}: {outcome:?}"));
                 if outcome == RepairOutcome::Done {
-                    world.figures.mended += 1;
-                    world.machines[id as usize - 1].rot.mended_one(ino);
+                    world.figures.repaired += 1;
+                    world.machines[id as usize - 1].corruption.repaired_one(ino);
                 }
             }
         })

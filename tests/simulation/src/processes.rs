@@ -35,13 +35,13 @@ impl World {
                         .clone()
                         .filter_map(|index| Some((index, replica.core().term_at(index)?)));
                     let redone = order.written(terms);
-                    machine.rot.process_started(|ino| redone.contains(&ino));
+                    machine.corruption.process_started(|ino| redone.contains(&ino));
                     // The log may have lost entries that were already applied to the data files. The blocks that they
                     // wrote do not match their checksums until they are repaired.
                     let ahead = replica.core().last() + 1..=std::mem::take(&mut machine.applied_before);
                     let ahead = ahead.filter_map(|index| Some((index, order.term(index)?)));
                     for ino in order.written(ahead) {
-                        machine.rot.insert_all_of(ino);
+                        machine.corruption.insert_all_of(ino);
                     }
                 }
                 let copying = machine.is_copying();

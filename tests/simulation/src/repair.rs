@@ -54,7 +54,7 @@ impl World {
                 verdict = Err(format!("n{id}: block {number} of inode {ino} is corrupt"));
                 self.repair(id, corrupt, REPAIR_US);
             } else {
-                machine.rot.mended();
+                machine.corruption.repaired();
             }
         }
         verdict

@@ -342,7 +342,7 @@ impl World {
             self.judge.blame(self.now_us, ONE_HISTORY, facts);
         }
         self.enter(id, self.machines[source as usize - 1].timeline);
-        let inherited = self.machines[source as usize - 1].rot.clone();
+        let inherited = self.machines[source as usize - 1].corruption.clone();
         let is_tampered = self.machines[source as usize - 1].is_tampered;
         let machine = &mut self.machines[id as usize - 1];
         let Some(Daemon::Receiver(receiving)) = machine.daemon.take() else {
@@ -362,11 +362,11 @@ impl World {
         let store_ids = machine.store_ids.load();
         let finished = resync::finish(receiving.target, store_ids, &receiving.identity, store, joint);
         if finished.is_ok() && is_intact {
-            machine.rot = Corrupt::default();
+            machine.corruption = Corrupt::default();
         }
         // The source's corruption is inherited even if `finish` failed, because the store may be complete except for
         // the removal of the resync marker.
-        machine.rot.spreads_from(&inherited);
+        machine.corruption.spreads_from(&inherited);
         machine.is_tampered = is_tampered || (machine.is_tampered && finished.is_err());
         if let Err(error) = finished {
             return self.resync_failed(id, &error);

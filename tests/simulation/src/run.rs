@@ -147,8 +147,8 @@ impl World {
     /// Returns for how long the product or the operator must wait before the recovery can begin.
     fn unavoidable_wait_us(&self) -> u64 {
         // After an unclean shutdown, a node may wait for the node with the hung disk before it votes. It gives up once
-        // there has been no leader for three times `FORGETFUL_WAIT_MS`.
-        let for_a_vote_us = 3000 * timers::FORGETFUL_WAIT_MS;
+        // there has been no leader for three times `UNCLEAN_WAIT_MS`.
+        let for_a_vote_us = 3000 * timers::UNCLEAN_WAIT_MS;
         match self.hung_disk() {
             Some(id) => for_a_vote_us + self.machines[id as usize - 1].timers.hold.as_micros() as u64,
             None if self.operator.may_recover => operator::PATIENCE_US,
@@ -174,7 +174,7 @@ impl World {
             let machine = &mut self.machines[id as usize - 1];
             (machine.disk_held_us, machine.away_until_us, machine.pbx_broken_until_us) = (0, 0, 0);
             machine.disk.lives();
-            machine.disk.mend();
+            machine.disk.clear_faults();
             let halted = machine
                 .replica()
                 // A node halts on purpose if a forced recovery has superseded its store. The simulated operator checks

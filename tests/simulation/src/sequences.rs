@@ -15,15 +15,15 @@ impl World {
             Kind::StandbysHang => self.standbys_hang([one, other], dice),
             Kind::RoleComesBack => self.role_comes_back(id, dice),
             Kind::LateAnswers => self.answers_come_late(id, [one, other], dice),
-            Kind::StopsForgetful => self.stops_forgetful(id, one, other, dice),
-            Kind::RotUnderWrites => self.rots_under_writes(id, dice),
+            Kind::StopsAfterCrash => self.stops_after_crash(id, one, other, dice),
+            Kind::CorruptionUnderWrites => self.corrupt_under_writes(id, dice),
             _ => {}
         }
     }
 
     /// Corrupts a block, and lets the clients overwrite it while the repair is fetching it from a peer.
-    fn rots_under_writes(&mut self, id: u64, dice: &mut Random) {
-        let Some((ino, number)) = self.rot(id, dice) else {
+    fn corrupt_under_writes(&mut self, id: u64, dice: &mut Random) {
+        let Some((ino, number)) = self.corrupt(id, dice) else {
             return;
         };
         let (asked_us, takes_us) = (10_000, dice.between(100_000, SECOND));
@@ -64,7 +64,7 @@ impl World {
     /// Cuts standby `lacks` off from the active node, so that only two nodes receive new entries. Standby `loses` then
     /// loses them in a power failure, and is stopped gracefully before it gets them again. The active node is cut off
     /// meanwhile.
-    fn stops_forgetful(&mut self, id: u64, loses: u64, lacks: u64, dice: &mut Random) {
+    fn stops_after_crash(&mut self, id: u64, loses: u64, lacks: u64, dice: &mut Random) {
         let until_us = self.now_us + 12 * SECOND;
         self.net.cut(id, lacks, until_us);
         self.net.cut(lacks, id, until_us);

@@ -51,10 +51,10 @@ impl World {
             fault.kind,
             Kind::NewDisk
                 | Kind::Corrupt
-                | Kind::RotUnderWrites
+                | Kind::CorruptionUnderWrites
                 | Kind::Misdirect
                 | Kind::LogWriteLost
-                | Kind::LogRots
+                | Kind::LogCorruption
                 | Kind::Diverge
                 | Kind::Revert
                 | Kind::TwoAreLost
@@ -142,18 +142,18 @@ impl World {
                 machine.disk.fail_sync_after(of, dice.between(0, 3));
                 machine.has_faulty_reads = true;
                 // The fault lasts long enough for a checkpoint to run.
-                self.schedule(pause.max(3 * SECOND), Whom::World, What::DiskIsMended(any, true));
+                self.schedule(pause.max(3 * SECOND), Whom::World, What::DiskIsRepaired(any, true));
             }
             Kind::Unreadable => {
                 let machine = &mut self.machines[any as usize - 1];
                 machine.disk.unreadable(true);
                 machine.has_faulty_reads = true;
-                self.schedule(pause, Whom::World, What::DiskIsMended(any, true));
+                self.schedule(pause, Whom::World, What::DiskIsRepaired(any, true));
             }
             Kind::Full => self.fill(any, pause, &mut dice),
-            Kind::Corrupt => drop(self.rot(any, &mut dice)),
+            Kind::Corrupt => drop(self.corrupt(any, &mut dice)),
             Kind::Misdirect => self.misdirect(any, &mut dice),
-            Kind::LogWriteLost | Kind::LogRots => {
+            Kind::LogWriteLost | Kind::LogCorruption => {
                 let id = if dice.chance(300) { self.active_or(any) } else { any };
                 self.harm_log(id, fault.kind == Kind::LogWriteLost, pause, &mut dice);
             }
@@ -260,8 +260,8 @@ impl World {
             Kind::StandbysHang
             | Kind::RoleComesBack
             | Kind::LateAnswers
-            | Kind::StopsForgetful
-            | Kind::RotUnderWrites => self.strike_in_turn(fault.kind, self.active_or(any), &mut dice),
+            | Kind::StopsAfterCrash
+            | Kind::CorruptionUnderWrites => self.strike_in_turn(fault.kind, self.active_or(any), &mut dice),
         }
     }
 
@@ -354,7 +354,7 @@ impl World {
     fn bad_disk(&mut self, id: u64, kind: disk::Kind, pause: u64) {
         self.machines[id as usize - 1].disk.refuse(kind, true);
         self.machines[id as usize - 1].has_faulty_reads = true;
-        self.schedule(pause, Whom::World, What::DiskIsMended(id, true));
+        self.schedule(pause, Whom::World, What::DiskIsRepaired(id, true));
     }
 
     /// Returns true if the disk returns I/O errors, or may have no room for a log.
@@ -364,8 +364,8 @@ impl World {
     }
 
     /// Simulates an operator who repairs a disk, and restarts the daemon if `restart` is true.
-    pub(super) fn disk_is_mended(&mut self, id: u64, restart: bool) {
-        self.machines[id as usize - 1].disk.mend();
+    pub(super) fn disk_is_repaired(&mut self, id: u64, restart: bool) {
+        self.machines[id as usize - 1].disk.clear_faults();
         if restart {
             self.end(id, false);
             self.schedule(200_000, Whom::World, What::Start(id));
@@ -378,7 +378,7 @@ impl World {
         let total = machine.geometry.total_bytes();
         let free = dice.between(total / 8, total * 2);
         machine.disk.leave_free(free);
-        self.schedule(pause, Whom::World, What::DiskIsMended(id, false));
+        self.schedule(pause, Whom::World, What::DiskIsRepaired(id, false));
     }
 
     /// Returns true if both other machines have complete, undamaged stores on working disks, and the cluster is not
@@ -392,7 +392,7 @@ impl World {
     /// may be lagging or in a resync.
     fn another_is_sound(&self, id: u64) -> bool {
         let mut others = self.machines.iter().filter(|machine| machine.id != id);
-        let undamaged = |machine: &Machine| machine.rot.is_empty() && !machine.disk.is_harmed();
+        let undamaged = |machine: &Machine| machine.corruption.is_empty() && !machine.disk.is_harmed();
         !self.is_split()
             && others.clone().all(undamaged)
             && others.any(|machine| machine.whole && !machine.has_hung_disk && self.has_all(machine))
@@ -441,21 +441,21 @@ impl World {
     /// Records that an unknown number of a file's blocks are corrupt.
     pub(super) fn is_damaged(&mut self, id: u64, ino: Ino) {
         self.has_a_damaged_block(id, ino);
-        self.machines[id as usize - 1].rot.insert_all_of(ino);
+        self.machines[id as usize - 1].corruption.insert_all_of(ino);
     }
 
     fn has_a_damaged_block(&mut self, id: u64, ino: Ino) {
         let machine = &mut self.machines[id as usize - 1];
-        machine.rot.insert(ino);
+        machine.corruption.insert(ino);
         if !machine.replica().is_some_and(super::replica::Replica::is_redone) {
-            machine.rot.doubt(ino);
+            machine.corruption.mark_unverified(ino);
         }
     }
 
     /// Corrupts a random block. Returns its inode and block number, or `None` if nothing was corrupted.
-    pub(super) fn rot(&mut self, id: u64, dice: &mut Random) -> Option<(Ino, u64)> {
+    pub(super) fn corrupt(&mut self, id: u64, dice: &mut Random) -> Option<(Ino, u64)> {
         let (ino, offset) = self.to_be_damaged(id, dice)?;
-        if !self.machines[id as usize - 1].disk.rot(&data::path(ino), offset) {
+        if !self.machines[id as usize - 1].disk.corrupt(&data::path(ino), offset) {
             return None;
         }
         self.has_a_damaged_block(id, ino);
@@ -533,13 +533,14 @@ impl World {
     /// stopped or killed after `pause` µs, so that its next start meets the damage.
     fn harm_log(&mut self, id: u64, lost: bool, pause: u64, dice: &mut Random) {
         let machine = &self.machines[id as usize - 1];
-        let is_sound = machine.whole && !machine.has_hung_disk && machine.rot.is_empty() && !machine.disk.is_harmed();
+        let is_sound =
+            machine.whole && !machine.has_hung_disk && machine.corruption.is_empty() && !machine.disk.is_harmed();
         if !is_sound || machine.replica().is_none() || !self.others_are_sound(id) || self.has_a_bad_disk(id) {
             return;
         }
         if lost {
             machine.disk.lose_log_write();
-        } else if !machine.disk.rot_log(dice) {
+        } else if !machine.disk.corrupt_log(dice) {
             return;
         }
         let what = if lost {
@@ -549,7 +550,7 @@ impl World {
         };
         self.machines[id as usize - 1].may_have_forgotten = true;
         self.operator.may_recover |= self.has_survivor();
-        self.struck(if lost { Kind::LogWriteLost } else { Kind::LogRots });
+        self.struck(if lost { Kind::LogWriteLost } else { Kind::LogCorruption });
         self.tell(&format!("n{id}: {what}"));
         let what = if dice.chance(300) {
             What::Stop(id, 200_000)

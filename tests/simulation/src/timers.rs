@@ -9,7 +9,7 @@ use holdfast_storage::log::Thresholds;
 
 pub const TICK_MS: u64 = 50;
 pub const DRIFT_PERMILLE: u64 = 10;
-pub const FORGETFUL_WAIT_MS: u64 = 10_000;
+pub const UNCLEAN_WAIT_MS: u64 = 10_000;
 pub const VALID_MS: u64 = 1000;
 pub const RENEW_EVERY_MS: u64 = 200;
 pub const RENEW_MIN_LEASE_MS: u64 = 550;
@@ -34,7 +34,7 @@ pub fn node_config(id: u64, timers: &Timers, priority: u32, seed: u64) -> Config
         lease_ms: timers.lease().as_millis() as u64,
         grace_ms: timers.grace.as_millis() as u64,
         hold_ms: timers.hold.as_millis() as u64,
-        unclean_wait_ms: FORGETFUL_WAIT_MS,
+        unclean_wait_ms: UNCLEAN_WAIT_MS,
         vip_wait_ms: VIP_WAIT_MS,
         units_stop_ms: UNITS_STOP_MS,
         disk_stall_ms: timers.disk_stall.as_millis() as u64,
@@ -73,6 +73,6 @@ mod tests {
     fn they_are_the_defaults_of_the_configuration() {
         let timers = Timers::default();
         assert_eq!(timers.tick.as_millis() as u64, TICK_MS);
-        assert_eq!(timers.forgetful_wait.as_millis() as u64, FORGETFUL_WAIT_MS);
+        assert_eq!(timers.unclean_wait.as_millis() as u64, UNCLEAN_WAIT_MS);
     }
 }

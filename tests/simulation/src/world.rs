@@ -70,7 +70,7 @@ pub enum What {
     /// The daemon finishes reading the older log segments after its start.
     ReadOlder,
     CopyStep,
-    DiskIsMended(u64, bool),
+    DiskIsRepaired(u64, bool),
     /// The daemon finds a corrupt block: inode, block number, and the microseconds that fetching it from a peer takes.
     LookAt(Ino, u64, u64),
     /// A check or repair procedure is polled again.
@@ -267,8 +267,8 @@ impl World {
             What::Operate => self.operate(),
             What::UnblockResync => self.unblock_resync(),
             // `calm_down` has already repaired this disk and restarted its daemon.
-            What::DiskIsMended(id, true) if self.calm && !self.machines[id as usize - 1].has_faulty_reads => {}
-            What::DiskIsMended(id, restart) => self.disk_is_mended(id, restart),
+            What::DiskIsRepaired(id, true) if self.calm && !self.machines[id as usize - 1].has_faulty_reads => {}
+            What::DiskIsRepaired(id, restart) => self.disk_is_repaired(id, restart),
             What::Stop(id, pause) if !self.calm => self.stop(id, pause),
             What::StopOnceGiven(id, latest_us, pause) if !self.calm => self.stop_once_given(id, latest_us, pause),
             What::Dies(id, power) if !self.calm => self.dies(id, power),

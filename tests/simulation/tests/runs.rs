@@ -156,7 +156,7 @@ fn known_sequences_of_an_operator_s_actions_end_well() {
 /// The first store is obsolete beside a side that was restored to a prefix of its log. The second is unrelated to the
 /// winner, and has lost its commit index in a power cut.
 #[test]
-fn the_export_that_status_advises_has_every_stranded_write() {
+fn the_export_that_status_advises_has_every_unshared_write() {
     for (seed, actions) in [
         (2522, "revert-others 3, recover 1, revert-others 2!"),
         (

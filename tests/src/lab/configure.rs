@@ -112,7 +112,7 @@ pub fn write_node(lab: &Path, node: &str, options: &LabOptions, binaries: &Path)
 
 /// If no node has a store, removes each node's `member` file, which records that the cluster has had a file system. The
 /// lab may then create an empty file system, as a new cluster does.
-pub(super) fn confirm_founding(nodes: &[super::Node]) -> Result<()> {
+pub(super) fn confirm_bootstrap(nodes: &[super::Node]) -> Result<()> {
     let mut records = Vec::new();
     for file in nodes.iter().map(|node| node.files().config()) {
         // An invalid configuration is left for the daemon to report.

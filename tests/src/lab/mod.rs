@@ -146,7 +146,7 @@ impl Lab {
                 .make(kind)
                 .with_context(|| format!("creating the disk of {}", node.name()))?;
         }
-        configure::confirm_founding(&lab.nodes)?;
+        configure::confirm_bootstrap(&lab.nodes)?;
         for node in &lab.nodes {
             node.start()?;
         }

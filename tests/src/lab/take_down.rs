@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_goes_although_files_come_into_it_for_a_while() {
+    fn a_directory_goes_although_files_come_into_it_for_a_while() {
         let dir = tempfile::tempdir().unwrap();
         let directory = dir.path().join("n3");
         fs::create_dir(&directory).unwrap();

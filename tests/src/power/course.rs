@@ -200,7 +200,7 @@ impl Run<'_> {
         let (transactions, totals) = (self.client.acks().len(), self.ledger.totals());
         let struck = cut.strike(self.lab, &mut self.random)?;
         pause(cut.off);
-        let back = if cut.leaves_a_majority() {
+        let back = if cut.leaves_a_quorum() {
             let first = self.client.wait_commit_after(struck.silent, BACK_LIMIT)? + (struck.silent - struck.began);
             cut.end(self.lab)?;
             self.figures.note(&cut, first);
@@ -228,11 +228,7 @@ impl Run<'_> {
                 totals.recordings,
                 totals.records,
                 back.as_secs_f64(),
-                if cut.leaves_a_majority() {
-                    "it"
-                } else {
-                    "power was back"
-                },
+                if cut.leaves_a_quorum() { "it" } else { "power was back" },
             ),
         );
         Ok(())

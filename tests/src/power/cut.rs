@@ -75,7 +75,7 @@ impl Cut {
     }
 
     /// Returns true if a quorum keeps running during the cut.
-    pub fn leaves_a_majority(&self) -> bool {
+    pub fn leaves_a_quorum(&self) -> bool {
         self.nodes.len() < 2
     }
 

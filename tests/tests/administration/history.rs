@@ -127,13 +127,13 @@ fn a_recovery_from_an_old_store_goes_on_and_status_names_what_it_lacks() {
     wait_problem(&active, "store-obsolete", &[active.name()]);
     third.start().unwrap();
     wait_problem(third, "store-obsolete", &[third.name()]);
-    let stranded = format!("{} has acknowledged writes from ", active.name());
-    wait_problem(survivor, "stranded-writes", &["!", &stranded]);
+    let unshared = format!("{} has acknowledged writes from ", active.name());
+    wait_problem(survivor, "stranded-writes", &["!", &unshared]);
     // The winner remembers that, also while the loser is off.
     pause(seconds(2));
     assert_exports(&active, "after");
     crate::common::wait_status(survivor, &[active.name(), "has not answered since"]);
-    wait_problem(survivor, "stranded-writes", &[&stranded]);
+    wait_problem(survivor, "stranded-writes", &[&unshared]);
     assert!(status(survivor).contains("holdfast export"));
 }
 
@@ -222,8 +222,8 @@ fn a_recovery_yields_to_a_quorum_that_never_stopped() {
 
     // The serving side names the writes again when the removed machine calls.
     lab.heal().unwrap();
-    let stranded = format!("the former machine of {} has acknowledged writes", mistaken.name());
-    wait_problem(&active, "stranded-writes", &[&stranded]);
+    let unshared = format!("the former machine of {} has acknowledged writes", mistaken.name());
+    wait_problem(&active, "stranded-writes", &[&unshared]);
     assert_exports(mistaken, "alone");
 }
 

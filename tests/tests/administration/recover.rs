@@ -263,7 +263,7 @@ fn a_node_that_was_recovered_by_mistake_sends_nobody_away() {
 /// After a mistaken recovery, the active node loses its disk. It must not adopt the wrong address for the third node
 /// from the wrongly recovered node.
 #[test]
-fn an_empty_node_does_not_go_by_the_places_of_one_that_was_recovered_by_mistake() {
+fn an_empty_node_does_not_go_by_the_addresses_of_one_that_was_recovered_by_mistake() {
     let lab = lab(LabOptions::default());
     let (active, mistaken, other, spare) = recovered_by_mistake(&lab);
     active.lose_store().unwrap();

@@ -253,7 +253,7 @@ fn logrotate_cuts_a_log_that_is_held_open() {
 /// Containers use bind mounts of directories. Such a mount works only until its node stops being active, and then
 /// returns errors instead of hanging.
 #[test]
-fn a_bind_mount_of_a_folder_ends_with_the_role() {
+fn a_bind_mount_of_a_directory_ends_with_the_role() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     let directory = active.mnt().join("container");

@@ -385,7 +385,7 @@ fn a_cut_shorter_than_the_grace_leaves_the_pbx_running() {
 }
 
 #[test]
-fn without_a_majority_nothing_is_acknowledged_and_all_waiters_end() {
+fn without_a_quorum_nothing_is_acknowledged_and_all_waiters_end() {
     let deadline = seconds(6);
     let lab = lab(LabOptions::default()
         .set("mount.request_deadline_ms", 6000)
@@ -616,8 +616,8 @@ fn an_end_in_order_vouches_for_nothing_that_a_crash_took() {
     node.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     wait_for("the node to have again what it had", PATIENCE, || {
-        let forgetful = cluster_status::entry(&lab.status()?, node.name())["forgetful"].as_bool();
-        Ok((forgetful == Some(false)).then_some(()))
+        let unclean_start = cluster_status::entry(&lab.status()?, node.name())["forgetful"].as_bool();
+        Ok((unclean_start == Some(false)).then_some(()))
     })
     .unwrap();
     assert!(leaves_the_mark(), "it has all of it again:\n{}", node.log_tails(20));

@@ -320,9 +320,9 @@ fn classes_and_seals_outlive_their_node() {
     let file = OpenOptions::new().write(true).open(&open).unwrap();
     file.write_all_at(b"RIFF", 0).unwrap();
     close(file).unwrap();
-    let mut mended = bytes[..64_000].to_vec();
-    mended[..4].copy_from_slice(b"RIFF");
-    assert_sealed(&open, &mended);
+    let mut repaired = bytes[..64_000].to_vec();
+    repaired[..4].copy_from_slice(b"RIFF");
+    assert_sealed(&open, &repaired);
     assert_same(&lab);
 }
 

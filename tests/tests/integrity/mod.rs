@@ -1,5 +1,5 @@
 //! Corruption and divergence are found and repaired.
 
 mod check;
-mod log_rot;
-mod mending;
+mod log_corruption;
+mod repair;

@@ -10,7 +10,7 @@
 
 use super::Core;
 use crate::clock::BootMs;
-use crate::lease::Standing;
+use crate::lease::LeaseState;
 use crate::unit::AfterStop;
 use std::time::Duration;
 
@@ -23,11 +23,11 @@ const SUCCESSOR_KNOWN_WITHIN: Duration = Duration::from_secs(2);
 impl Core {
     /// Returns whether the units would be started again after a stop that begins at `now`. Procedures that change the
     /// data keep `holdfast pbx stop` in force, so they count as `StaysDown`.
-    pub(super) fn after_stop(&self, now: BootMs, standing: Standing) -> AfterStop {
+    pub(super) fn after_stop(&self, now: BootMs, lease_state: LeaseState) -> AfterStop {
         if self.orders.current().stopped {
             return AfterStop::StaysDown;
         }
-        let exits_without_successor = self.is_shutting_down && standing != Standing::Handover;
+        let exits_without_successor = self.is_shutting_down && lease_state != LeaseState::Handover;
         match self.exit_since.filter(|_| exits_without_successor) {
             Some(since) if now.since(since) < SUCCESSOR_KNOWN_WITHIN => AfterStop::Undecided,
             Some(_) => AfterStop::StaysDown,
@@ -43,8 +43,8 @@ impl Core {
 
     /// Turns a requested exit into a shutdown if the node has no role or is giving it up, because the next agent would
     /// have nothing to adopt.
-    pub(super) fn settle_exit(&mut self, standing: Standing) {
-        let is_ending = matches!(standing, Standing::Idle | Standing::Lost | Standing::Handover);
+    pub(super) fn settle_exit(&mut self, lease_state: LeaseState) {
+        let is_ending = matches!(lease_state, LeaseState::Idle | LeaseState::Lost | LeaseState::Handover);
         self.is_shutting_down |= self.exit_since.is_some() && is_ending;
     }
 
@@ -57,11 +57,11 @@ impl Core {
     /// node would otherwise wait for the VIP to expire.
     pub fn awaits_switchover(&self, now: BootMs) -> bool {
         self.is_connection_unbroken
-            && match self.standing(now) {
-                Standing::Holding => self
+            && match self.lease_state(now) {
+                LeaseState::Holding => self
                     .exit_since
                     .is_some_and(|since| now.since(since) < SWITCHOVER_BEGINS_WITHIN),
-                standing => standing == Standing::Handover,
+                lease_state => lease_state == LeaseState::Handover,
             }
     }
 }

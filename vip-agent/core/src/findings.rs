@@ -5,7 +5,7 @@ use holdfast_health::catalog::{Finding, Problem};
 
 use super::{Address, Core};
 use crate::clock::Now;
-use crate::lease::{Role, Standing};
+use crate::lease::{LeaseState, Role};
 
 impl Core {
     /// Returns everything that is wrong. `holdfast_health::status::agent_report::report_of` turns the list into a
@@ -44,7 +44,7 @@ impl Core {
     }
 
     fn faults_of_units(&self, now: Now) -> Vec<Problem> {
-        self.pbx.faults(now.boot, self.standing(now.boot))
+        self.pbx.faults(now.boot, self.lease_state(now.boot))
     }
 
     /// Returns the reasons why this standby should not take the VIPs.
@@ -71,7 +71,7 @@ impl Core {
     }
 
     pub(super) fn is_standby(&self, now: Now) -> bool {
-        matches!(self.standing(now.boot), Standing::Idle | Standing::Waiting)
+        matches!(self.lease_state(now.boot), LeaseState::Idle | LeaseState::Waiting)
     }
 
     fn is_supervising(&self) -> bool {

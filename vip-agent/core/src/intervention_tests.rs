@@ -108,7 +108,7 @@ fn a_skipped_start_ends_only_the_stop_that_its_own_node_has_made() {
         let mut standby = named(name);
         standby.records.clone_from(&second.records);
         standby.hear(Role::Standby, TERM, 0);
-        assert_eq!(standby.core.mandate().starts, Starts::Forbidden);
+        assert_eq!(standby.core.role_state().starts, Starts::Forbidden);
         standby.step(Event::StartSkipped { unit: 0 });
         let own = standby
             .core

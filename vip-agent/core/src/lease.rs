@@ -1,4 +1,5 @@
-//! The daemon's latest message about the role and the lease (`Facts`), and what it allows at a given time (`Standing`).
+//! The daemon's latest message about the role and the lease (`Facts`), and what it allows at a given time
+//! (`LeaseState`).
 //!
 //! A daemon that hangs or a connection that is cut needs no case of its own, because the last known lease expires.
 //! docs/internals/glossary.md defines lease, gate, grace period, hold and register.
@@ -12,7 +13,7 @@ pub use holdfast_proto::control::Role;
 
 use crate::clock::BootMs;
 
-/// The operator's standing orders, as far as they concern the PBX. A revision rises each time its command is given.
+/// The operator's orders in force, as far as they concern the PBX. A revision rises each time its command is given.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Orders {
     /// `holdfast pbx stop` is in force.
@@ -129,39 +130,39 @@ impl Facts {
     /// Without a lease, the node is `Suspended` for the grace period, then `Held` for `self.hold`, and then `Lost`.
     /// Unless the daemon has named the end of the grace period, `grace` counts from the end of the lease, or from the
     /// arrival of the facts if they have no lease.
-    pub fn standing(&self, now: BootMs, grace: Duration) -> Standing {
+    pub fn lease_state(&self, now: BootMs, grace: Duration) -> LeaseState {
         let has_lease = self.lease_left(now) > Duration::ZERO;
         let default_grace_end = self.lease_until.unwrap_or(self.heard).plus(grace);
         let without_lease = |grace_end: BootMs| {
             if now < grace_end {
-                Standing::Suspended
+                LeaseState::Suspended
             } else if now < grace_end.plus(self.hold) {
-                Standing::Held
+                LeaseState::Held
             } else {
-                Standing::Lost
+                LeaseState::Lost
             }
         };
         match self.role {
-            Role::Lost => Standing::Lost,
+            Role::Lost => LeaseState::Lost,
             Role::Suspended => match without_lease(self.grace_until.unwrap_or(default_grace_end)) {
                 // The lease is renewed while the disks stall. No other node can serve then, so the PBX keeps running.
-                Standing::Held if self.lease_until.is_some() && now < default_grace_end && !self.orders.stopped => {
-                    Standing::Suspended
+                LeaseState::Held if self.lease_until.is_some() && now < default_grace_end && !self.orders.stopped => {
+                    LeaseState::Suspended
                 }
-                standing => standing,
+                lease_state => lease_state,
             },
-            Role::Promoting | Role::Active if has_lease => Standing::Holding,
-            Role::Handover if has_lease => Standing::Handover,
+            Role::Promoting | Role::Active if has_lease => LeaseState::Holding,
+            Role::Handover if has_lease => LeaseState::Handover,
             // The lease has expired without newer facts, or a promotion has no lease yet.
             Role::Promoting | Role::Active | Role::Handover => without_lease(default_grace_end),
-            _ => Standing::Idle,
+            _ => LeaseState::Idle,
         }
     }
 }
 
 /// What the node may hold at this moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum LeaseState {
     /// No facts have arrived since this agent started.
     Waiting,
     /// The node has no role, so neither the VIP nor the PBX belongs here.
@@ -213,10 +214,10 @@ mod tests {
     #[test]
     fn the_last_lease_applies_while_the_daemon_is_silent() {
         let facts = facts(Role::Active, 2000);
-        assert_eq!(facts.standing(BootMs(1999), GRACE), Standing::Holding);
-        assert_eq!(facts.standing(BootMs(2000), GRACE), Standing::Suspended);
-        assert_eq!(facts.standing(BootMs(4999), GRACE), Standing::Suspended);
-        assert_eq!(facts.standing(BootMs(5000), GRACE), Standing::Lost);
+        assert_eq!(facts.lease_state(BootMs(1999), GRACE), LeaseState::Holding);
+        assert_eq!(facts.lease_state(BootMs(2000), GRACE), LeaseState::Suspended);
+        assert_eq!(facts.lease_state(BootMs(4999), GRACE), LeaseState::Suspended);
+        assert_eq!(facts.lease_state(BootMs(5000), GRACE), LeaseState::Lost);
     }
 
     #[test]
@@ -225,31 +226,31 @@ mod tests {
             grace_until: Some(BootMs(2500)),
             ..facts(Role::Suspended, 0)
         };
-        assert_eq!(facts.standing(BootMs(2499), GRACE), Standing::Suspended);
-        assert_eq!(facts.standing(BootMs(2500), GRACE), Standing::Lost);
+        assert_eq!(facts.lease_state(BootMs(2499), GRACE), LeaseState::Suspended);
+        assert_eq!(facts.lease_state(BootMs(2500), GRACE), LeaseState::Lost);
     }
 
     #[test]
     fn a_promotion_that_has_no_lease_yet_holds_nothing() {
         assert_eq!(
-            facts(Role::Promoting, 0).standing(BootMs(1001), GRACE),
-            Standing::Suspended
+            facts(Role::Promoting, 0).lease_state(BootMs(1001), GRACE),
+            LeaseState::Suspended
         );
     }
 
     #[test]
     fn a_handover_without_a_lease_has_no_file_system_to_stop_on() {
         assert_eq!(
-            facts(Role::Handover, 1500).standing(BootMs(1400), GRACE),
-            Standing::Handover
+            facts(Role::Handover, 1500).lease_state(BootMs(1400), GRACE),
+            LeaseState::Handover
         );
         assert_eq!(
-            facts(Role::Handover, 1500).standing(BootMs(1600), GRACE),
-            Standing::Suspended
+            facts(Role::Handover, 1500).lease_state(BootMs(1600), GRACE),
+            LeaseState::Suspended
         );
         assert_eq!(
-            facts(Role::Handover, 1500).standing(BootMs(4600), GRACE),
-            Standing::Lost
+            facts(Role::Handover, 1500).lease_state(BootMs(4600), GRACE),
+            LeaseState::Lost
         );
     }
 }

@@ -18,9 +18,9 @@
 //! docs/internals/glossary.md defines lease, term, suspension, hold and order. This file also needs these terms:
 //!
 //! * The *facts* are the daemon's latest message about the role, the lease and the orders (`Facts`).
-//! * The *standing* is what those facts allow at a given time (`Standing`). It changes without a new message when the
-//!   lease expires.
-//! * The *want* is what the standing requires of the VIPs (`Want`), and the *goal* is what it requires of the PBX
+//! * The *lease state* is what those facts allow at a given time (`LeaseState`). It changes without a new message when
+//!   the lease expires.
+//! * The *want* is what the lease state requires of the VIPs (`Want`), and the *goal* is what it requires of the PBX
 //!   (`Goal`).
 //! * A *unit* is a component of the PBX, such as its database. Calls need the *critical* units.
 //! * The *gate* is the packet filter with which the kernel silences the VIPs when the lease ends, even if the agent
@@ -35,8 +35,8 @@
 //!
 //! | Meaning | Names |
 //! |---|---|
-//! | This node has, or may have, the VIPs. | `Standing::Holding`, `Want::Hold`, `vip_held`, a VIP's *holder* |
-//! | The PBX is frozen and the VIPs are removed. | `Standing::Held`, `Goal::Hold`, `ends_hold`, *a hold* |
+//! | This node has, or may have, the VIPs. | `LeaseState::Holding`, `Want::Hold`, `vip_held`, a VIP's *holder* |
+//! | The PBX is frozen and the VIPs are removed. | `LeaseState::Held`, `Goal::Hold`, `ends_hold`, *a hold* |
 //!
 //! This is a crate of its own so that a development build can optimise it for the simulation without optimising the
 //! whole agent. `vip_agent` re-exports its public items.
@@ -51,7 +51,6 @@ mod exit;
 mod findings;
 mod interventions;
 mod lease;
-mod mandate;
 mod mutation;
 mod orders;
 mod pbx;
@@ -63,6 +62,7 @@ mod record;
 mod refusals;
 mod report;
 mod restarts;
+mod role_state;
 mod services;
 mod start_limit;
 mod starts;
@@ -115,11 +115,11 @@ pub use address::{Address, AddressEvent, Want};
 pub use clock::{BootMs, Now, UnixMs};
 pub use commands::{COMMAND_PAUSE, VipCommand};
 pub use daemon_exit::ExitNotice;
-pub use lease::{Facts, Orders, Role, Standing};
-pub use mandate::Mandate;
+pub use lease::{Facts, LeaseState, Orders, Role};
 pub use pbx::{Goal, Pbx, ReloadedUnit};
 pub use reacquire::VIP_SILENT_AFTER;
 pub use report::{role_report, role_report_with};
+pub use role_state::RoleState;
 pub use start_limit::longest_start;
 pub use starts::{Requester, Starts};
 pub use unit::observation::{Calls, Observation, ProbeFailure, Reported};
@@ -288,9 +288,9 @@ pub struct Core {
     orders: OrderTracker,
     /// Whether others, such as an operator or a package, may start a unit through systemd.
     starts: Starts,
-    /// When the role began, and a counter of its changes. They go into the `Mandate`, which is the summary of the role
-    /// and the orders for the code that runs the units.
-    role_history: mandate::RoleHistory,
+    /// When the role began, and a counter of its changes. They go into the `RoleState`, which is the summary of the
+    /// role and the orders for the code that runs the units.
+    role_history: role_state::RoleHistory,
     /// For each unit, the Unix time in milliseconds of the last stop by hand on this node that has ended because
     /// somebody tried to start the unit again. It is a part of the agent record. Rule 3 in `starts` has the reason.
     ended_stops: BTreeMap<String, u64>,
@@ -347,7 +347,7 @@ impl Core {
             orders: OrderTracker::default(),
             starts: Starts::Unknown,
             ended_stops: BTreeMap::new(),
-            role_history: mandate::RoleHistory::default(),
+            role_history: role_state::RoleHistory::default(),
             stored_record: None,
             earlier_vip_failures: Vec::new(),
             has_mount: false,
@@ -374,7 +374,7 @@ impl Core {
         }
         self.last_step = now.boot;
 
-        // Bring the state up to date, so that every decision below sees the event and the same standing. First note
+        // Bring the state up to date, so that every decision below sees the event and the same lease state. First note
         // what the event shows about who has served the VIPs, because `hear` consumes it.
         self.follow_claims(&event);
         self.hear(now, event);
@@ -383,9 +383,9 @@ impl Core {
         // own address.
         self.defer_sources(now.boot);
         self.raised_faults.forget_old(now.unix);
-        let standing = self.standing(now.boot);
+        let lease_state = self.lease_state(now.boot);
         // If this agent is about to be replaced and has no role to pass on, it shuts down instead.
-        self.settle_exit(standing);
+        self.settle_exit(lease_state);
 
         // Decide about the VIPs before the PBX. The duties are carried out in order, so the first VIP is added, renewed
         // or removed before any unit is touched.
@@ -393,7 +393,7 @@ impl Core {
         let want = if self.lacks_gate(now.boot) {
             Want::Drop
         } else {
-            self.want_address(now.boot, standing)
+            self.want_address(now.boot, lease_state)
         };
         if let Some(address) = &mut self.address {
             address.duties(now, want, &mut duties);
@@ -412,10 +412,10 @@ impl Core {
         };
         self.commands
             .duties(now.boot, want, has_vip, &mut self.raised_faults, &mut duties);
-        self.update_gate(now.boot, standing);
+        self.update_gate(now.boot, lease_state);
 
         // Decide about the PBX. The limits are set first, because they restrict what the goal may do to each unit.
-        let goal = self.goal(now.boot, standing);
+        let goal = self.goal(now.boot, lease_state);
         // The goal also decides whether systemd may start a unit for somebody else.
         self.update_starts(goal);
         let orders = self.orders.current();
@@ -425,11 +425,11 @@ impl Core {
             stopped: orders.intent().forbids_starts(),
             // A stop may wait for an upgrade script of the PBX's vendor only if nothing is urgent: this node stays
             // active, the agent keeps running, and the stop that the operator has ordered was already carried out.
-            spares_scripts: standing == Standing::Holding && !self.is_shutting_down && !self.orders.is_stop_due(),
+            spares_scripts: lease_state == LeaseState::Holding && !self.is_shutting_down && !self.orders.is_stop_due(),
             orders_unconfirmed: orders.unconfirmed,
             daemon_gone: !self.is_connection_unbroken,
             // A unit that can restore its calls needs to know whether it will be started again after a stop.
-            after_stop: self.after_stop(now.boot, standing),
+            after_stop: self.after_stop(now.boot, lease_state),
         });
         // If the name servers answer no node, a starting unit gets more time.
         if self.reach.is_dns_silent_everywhere(now.boot) {
@@ -438,25 +438,25 @@ impl Core {
         self.pbx.duties(now, goal, &mut self.raised_faults, &mut duties);
 
         // The rest depends on the states of the units, so it comes after the duties that may have changed them.
-        self.update_refusals(now.boot, standing);
+        self.update_refusals(now.boot, lease_state);
         if goal == Goal::Run {
             self.last_run_term = self.role_term;
         }
         // Time the kill of a lost role's PBX, for `stuck`.
         let is_killing = goal == Goal::Kill && self.may_linger();
         self.killing_since = is_killing.then(|| self.killing_since.unwrap_or(now.boot));
-        self.update_reach(now, standing);
-        self.update_released_term(standing);
+        self.update_reach(now, lease_state);
+        self.update_released_term(lease_state);
         duties
     }
 
     /// Returns what this node may hold at `now`.
-    pub fn standing(&self, now: BootMs) -> Standing {
+    pub fn lease_state(&self, now: BootMs) -> LeaseState {
         match &self.facts {
-            Some(facts) => facts.standing(now, self.grace),
+            Some(facts) => facts.lease_state(now, self.grace),
             // Without a daemon there is no file system. The agent acts as if a lease had expired at its start.
-            None if now.since(self.started_at) >= self.grace => Standing::Lost,
-            None => Standing::Waiting,
+            None if now.since(self.started_at) >= self.grace => LeaseState::Lost,
+            None => LeaseState::Waiting,
         }
     }
 
@@ -549,7 +549,7 @@ impl Core {
 
     /// Returns true if this node has no role, and nothing of the PBX runs here.
     pub fn is_fenced(&self, now: BootMs) -> bool {
-        matches!(self.standing(now), Standing::Idle | Standing::Lost) && self.pbx.all_stopped()
+        matches!(self.lease_state(now), LeaseState::Idle | LeaseState::Lost) && self.pbx.all_stopped()
     }
 
     /// Returns true once `holdfast pbx stop` has been carried out.
@@ -582,51 +582,51 @@ impl Core {
 
     /// Returns one sentence for status that describes what the agent is doing.
     pub fn phase(&self, now: BootMs) -> String {
-        let standing = self.standing(now);
+        let lease_state = self.lease_state(now);
         if self.is_shutting_down {
             return "shutting down: stopping the PBX, then removing the VIP".to_owned();
         }
-        if self.facts.is_none() && standing == Standing::Lost {
+        if self.facts.is_none() && lease_state == LeaseState::Lost {
             return "not connected to the daemon: neither the VIP nor the PBX runs here".to_owned();
         }
-        match standing {
-            Standing::Waiting => "waiting for the daemon".to_owned(),
-            Standing::Idle if self.pbx.all_stopped() && self.address_gone() => {
+        match lease_state {
+            LeaseState::Waiting => "waiting for the daemon".to_owned(),
+            LeaseState::Idle if self.pbx.all_stopped() && self.address_gone() => {
                 "standby: neither the VIP nor the PBX runs here".to_owned()
             }
-            Standing::Idle => "standby: making sure that the PBX is stopped and the VIP removed".to_owned(),
-            Standing::Held => "held: the PBX is frozen and the VIP removed".to_owned(),
-            Standing::Suspended if self.is_stalled(now) => {
+            LeaseState::Idle => "standby: making sure that the PBX is stopped and the VIP removed".to_owned(),
+            LeaseState::Held => "held: the PBX is frozen and the VIP removed".to_owned(),
+            LeaseState::Suspended if self.is_stalled(now) => {
                 "suspended: writes stall; the PBX keeps running and the VIP stays".to_owned()
             }
-            Standing::Suspended if self.is_promoting() => "promoting: waiting for a lease".to_owned(),
-            Standing::Suspended => {
+            LeaseState::Suspended if self.is_promoting() => "promoting: waiting for a lease".to_owned(),
+            LeaseState::Suspended => {
                 "suspended: the lease has expired and the VIP is removed; the PBX keeps running for the grace period"
                     .to_owned()
             }
-            Standing::Lost if self.pbx.all_stopped() && self.address_gone() => {
+            LeaseState::Lost if self.pbx.all_stopped() && self.address_gone() => {
                 "no longer active: the PBX is stopped and the VIP removed".to_owned()
             }
-            Standing::Lost => "no longer active: killing the PBX".to_owned(),
-            Standing::Handover if self.commands.is_pending(VipCommand::Release) => {
+            LeaseState::Lost => "no longer active: killing the PBX".to_owned(),
+            LeaseState::Handover if self.commands.is_pending(VipCommand::Release) => {
                 "switchover: waiting for the VIP's release command".to_owned()
             }
-            Standing::Handover if self.pbx.all_stopped() && self.address_gone() => {
+            LeaseState::Handover if self.pbx.all_stopped() && self.address_gone() => {
                 "switchover: the PBX is stopped and the VIP removed".to_owned()
             }
-            Standing::Handover if self.pbx.all_stopped() => {
+            LeaseState::Handover if self.pbx.all_stopped() => {
                 "switchover: the PBX is stopped; removing the VIP".to_owned()
             }
-            Standing::Handover => "switchover: stopping the PBX".to_owned(),
-            Standing::Holding if self.has_stale_units => {
+            LeaseState::Handover => "switchover: stopping the PBX".to_owned(),
+            LeaseState::Holding if self.has_stale_units => {
                 "promoting: killing units that still use the previous mount".to_owned()
             }
-            Standing::Holding if !self.address_ready() => "promoting: waiting until the VIP can be added".to_owned(),
-            Standing::Holding if self.is_vip_unreachable() => "active, but phones may not reach the VIP".to_owned(),
-            Standing::Holding if self.commands.is_pending(VipCommand::Acquire) => {
+            LeaseState::Holding if !self.address_ready() => "promoting: waiting until the VIP can be added".to_owned(),
+            LeaseState::Holding if self.is_vip_unreachable() => "active, but phones may not reach the VIP".to_owned(),
+            LeaseState::Holding if self.commands.is_pending(VipCommand::Acquire) => {
                 "active: waiting for the VIP's acquire command".to_owned()
             }
-            Standing::Holding => self.pbx.phase(),
+            LeaseState::Holding => self.pbx.phase(),
         }
     }
 
@@ -778,7 +778,7 @@ impl Core {
     ///
     /// `facts.vip_not_before` is the time by which the previous holder has certainly lost the VIP. Each new holder
     /// waits for that time. The wait assumes that no VIP is renewed with less than `renew_min_lease` of the lease left.
-    fn want_address(&self, now: BootMs, standing: Standing) -> Want {
+    fn want_address(&self, now: BootMs, lease_state: LeaseState) -> Want {
         let Some(address) = &self.address else {
             return Want::Drop;
         };
@@ -788,31 +788,33 @@ impl Core {
             return if awaits_facts { Want::Lapse } else { Want::Drop };
         };
         let has_enough_lease = facts.lease_left(now) >= address.renew_min_lease();
-        let is_leaving = self.is_shutting_down || standing == Standing::Handover;
-        match standing {
+        let is_leaving = self.is_shutting_down || lease_state == LeaseState::Handover;
+        match lease_state {
             // A node that leaves gracefully gives the VIP up only after the PBX has stopped.
-            Standing::Holding | Standing::Handover if is_leaving && self.pbx.all_stopped() => Want::Drop,
+            LeaseState::Holding | LeaseState::Handover if is_leaving && self.pbx.all_stopped() => Want::Drop,
             // The previous holder may still have the VIP. Only the probes may begin, shortly before that time ends.
-            Standing::Holding if now < facts.vip_not_before && now.plus(PROBE_AHEAD) >= facts.vip_not_before => {
+            LeaseState::Holding if now < facts.vip_not_before && now.plus(PROBE_AHEAD) >= facts.vip_not_before => {
                 Want::Soon
             }
-            Standing::Holding | Standing::Handover if now < facts.vip_not_before => Want::Drop,
+            LeaseState::Holding | LeaseState::Handover if now < facts.vip_not_before => Want::Drop,
             // The lifetime from a renewal this late could outlast the wait of the next holder.
-            Standing::Holding | Standing::Handover if !has_enough_lease => Want::Lapse,
-            Standing::Holding if facts.writable && !is_leaving => Want::Hold,
+            LeaseState::Holding | LeaseState::Handover if !has_enough_lease => Want::Lapse,
+            LeaseState::Holding if facts.writable && !is_leaving => Want::Hold,
             // Probe while the file system is being mounted, instead of afterwards.
-            Standing::Holding if self.is_promoting() && !is_leaving => Want::Soon,
+            LeaseState::Holding if self.is_promoting() && !is_leaving => Want::Soon,
             // The VIP is not added, but it stays while the stopping PBX sends its last messages from it.
-            Standing::Holding | Standing::Handover => Want::Keep,
+            LeaseState::Holding | LeaseState::Handover => Want::Keep,
             // Audio and signalling need no disk, so they continue through a stall.
-            Standing::Suspended if self.is_stalled(now) && !is_leaving && now >= facts.vip_not_before => {
+            LeaseState::Suspended if self.is_stalled(now) && !is_leaving && now >= facts.vip_not_before => {
                 if has_enough_lease {
                     Want::Hold
                 } else {
                     Want::Lapse
                 }
             }
-            Standing::Waiting | Standing::Idle | Standing::Suspended | Standing::Held | Standing::Lost => Want::Drop,
+            LeaseState::Waiting | LeaseState::Idle | LeaseState::Suspended | LeaseState::Held | LeaseState::Lost => {
+                Want::Drop
+            }
         }
     }
 
@@ -820,29 +822,31 @@ impl Core {
     ///
     /// A graceful stop needs the file system, so a PBX that must end without one is killed. `Goal::Leave` leaves the
     /// PBX alone, and `Goal::Hold` freezes it.
-    fn goal(&self, now: BootMs, standing: Standing) -> Goal {
+    fn goal(&self, now: BootMs, lease_state: LeaseState) -> Goal {
         let writable = self.facts.as_ref().is_some_and(|facts| facts.writable);
-        match standing {
+        match lease_state {
             // A pause of this agent alone must not kill the PBX. `want_address` makes no such exception for the VIP.
-            Standing::Lost | Standing::Held if now < self.catching_up_until && self.is_lost_by_timeout() => Goal::Leave,
-            Standing::Waiting if self.is_shutting_down => Goal::Kill,
-            Standing::Waiting => Goal::Leave,
-            Standing::Idle | Standing::Lost => Goal::Kill,
-            Standing::Suspended if self.is_shutting_down || self.has_stale_units => Goal::Kill,
-            Standing::Suspended => Goal::Leave,
-            Standing::Held if self.is_shutting_down || self.has_stale_units || self.orders.wants_stop() => Goal::Kill,
-            Standing::Held => Goal::Hold,
-            Standing::Holding | Standing::Handover if self.has_stale_units => Goal::Kill,
-            Standing::Handover => Goal::Stop,
-            Standing::Holding if self.is_shutting_down && writable => Goal::Stop,
-            Standing::Holding if self.is_shutting_down => Goal::Kill,
-            Standing::Holding if writable && self.orders.wants_stop() => Goal::Stop,
-            Standing::Holding if writable => Goal::Run,
-            Standing::Holding => Goal::Leave,
+            LeaseState::Lost | LeaseState::Held if now < self.catching_up_until && self.is_lost_by_timeout() => {
+                Goal::Leave
+            }
+            LeaseState::Waiting if self.is_shutting_down => Goal::Kill,
+            LeaseState::Waiting => Goal::Leave,
+            LeaseState::Idle | LeaseState::Lost => Goal::Kill,
+            LeaseState::Suspended if self.is_shutting_down || self.has_stale_units => Goal::Kill,
+            LeaseState::Suspended => Goal::Leave,
+            LeaseState::Held if self.is_shutting_down || self.has_stale_units || self.orders.wants_stop() => Goal::Kill,
+            LeaseState::Held => Goal::Hold,
+            LeaseState::Holding | LeaseState::Handover if self.has_stale_units => Goal::Kill,
+            LeaseState::Handover => Goal::Stop,
+            LeaseState::Holding if self.is_shutting_down && writable => Goal::Stop,
+            LeaseState::Holding if self.is_shutting_down => Goal::Kill,
+            LeaseState::Holding if writable && self.orders.wants_stop() => Goal::Stop,
+            LeaseState::Holding if writable => Goal::Run,
+            LeaseState::Holding => Goal::Leave,
         }
     }
 
-    /// Returns true if the daemon's last message still gave this node the role. If the standing is `Lost` or `Held`
+    /// Returns true if the daemon's last message still gave this node the role. If the lease state is `Lost` or `Held`
     /// nevertheless, only the age of that message has caused it.
     fn is_lost_by_timeout(&self) -> bool {
         let reported_role = self.facts.as_ref().map(|facts| facts.role);
@@ -851,17 +855,17 @@ impl Core {
 
     /// Confirms the role's term as released once its VIPs and units are gone. The next holder need not wait for the VIP
     /// to expire then.
-    fn update_released_term(&mut self, standing: Standing) {
+    fn update_released_term(&mut self, lease_state: LeaseState) {
         let is_all_gone = self.pbx.all_stopped() && self.address_gone();
-        match standing {
+        match lease_state {
             // Only a switchover waits for the `release` command. A node that has lost the role may be cut off from the
             // API that this command calls.
-            Standing::Handover if self.commands.is_pending(VipCommand::Release) => {}
-            Standing::Idle | Standing::Lost | Standing::Handover if is_all_gone => {
+            LeaseState::Handover if self.commands.is_pending(VipCommand::Release) => {}
+            LeaseState::Idle | LeaseState::Lost | LeaseState::Handover if is_all_gone => {
                 self.released_term = self.released_term.max(self.role_term);
             }
             // This node has the role. If it has resumed a term that it had released, withdraw that confirmation.
-            Standing::Holding | Standing::Suspended | Standing::Held => {
+            LeaseState::Holding | LeaseState::Suspended | LeaseState::Held => {
                 self.released_term = self.released_term.min(self.role_term.saturating_sub(1));
             }
             _ => {}
@@ -878,7 +882,8 @@ impl Core {
     /// Returns true if the PBX is being killed during a hold. Its processes may be waiting for the mount, so the
     /// agent's report then asks the daemon to abort the mount.
     pub(crate) fn ends_hold(&self, now: BootMs) -> bool {
-        self.standing(now) == Standing::Held && (self.goal(now, Standing::Held) == Goal::Kill || self.pbx.is_dying())
+        self.lease_state(now) == LeaseState::Held
+            && (self.goal(now, LeaseState::Held) == Goal::Kill || self.pbx.is_dying())
     }
 
     fn is_promoting(&self) -> bool {

@@ -20,7 +20,7 @@ use super::step::Step;
 use super::track::{Context, UnitTracker};
 use super::unit::{AfterStop, Intervention, Outcome, State, UnitReport};
 use crate::clock::{BootMs, Now, UnixMs};
-use crate::lease::{Facts, Standing};
+use crate::lease::{Facts, LeaseState};
 
 pub use reload::ReloadedUnit;
 
@@ -326,8 +326,8 @@ impl Pbx {
 
     /// Returns the failure of a critical unit on a node that has a role. On a standby, it returns the reasons against
     /// starting the PBX here.
-    pub(super) fn faults(&self, now: BootMs, standing: Standing) -> Vec<Problem> {
-        if !matches!(standing, Standing::Idle | Standing::Waiting) {
+    pub(super) fn faults(&self, now: BootMs, lease_state: LeaseState) -> Vec<Problem> {
+        if !matches!(lease_state, LeaseState::Idle | LeaseState::Waiting) {
             let failed = self.failed_unit(now);
             let fault = failed
                 .map(|(unit, why)| Problem::unlisted(Finding::PbxFailed, format!("unit {unit} has failed: {why}")));

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Core;
 use super::orders::Completed;
-use crate::lease::{Facts, Standing};
+use crate::lease::{Facts, LeaseState};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -53,7 +53,7 @@ impl Core {
     /// Returns the key and the value of the record, unless the register already has that value.
     pub(super) fn changed_agent_record(&self) -> Option<(String, String)> {
         let key = holdfast_health::status::Record::Agent(&self.facts.as_ref()?.node).to_string();
-        let is_standby = self.standing(self.last_step) == Standing::Idle;
+        let is_standby = self.lease_state(self.last_step) == LeaseState::Idle;
         let failures = self
             .vip_faults_as_standby()
             .filter(|fault| is_standby && fault.finding == Some(Finding::FailedBefore));

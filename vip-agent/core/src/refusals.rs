@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use super::Core;
 use crate::clock::BootMs;
-use crate::lease::Standing;
+use crate::lease::LeaseState;
 use crate::unit::State;
 
 /// SIP gives a request up after 32 s. A caller that is refused before then can still try another server.
@@ -49,13 +49,13 @@ impl Core {
         }
     }
 
-    pub(super) fn update_refusals(&mut self, now: BootMs, standing: Standing) {
-        let is_starting = match standing {
-            Standing::Holding => self.is_pbx_starting(now),
-            Standing::Handover => !self.orders.current().intent().forbids_starts() && !self.pbx.is_left_alone(),
-            Standing::Idle | Standing::Lost => false,
-            // The units are not supervised in these standings. A start that was under way may continue afterwards.
-            Standing::Waiting | Standing::Suspended | Standing::Held => {
+    pub(super) fn update_refusals(&mut self, now: BootMs, lease_state: LeaseState) {
+        let is_starting = match lease_state {
+            LeaseState::Holding => self.is_pbx_starting(now),
+            LeaseState::Handover => !self.orders.current().intent().forbids_starts() && !self.pbx.is_left_alone(),
+            LeaseState::Idle | LeaseState::Lost => false,
+            // The units are not supervised in these lease states. A start that was under way may continue afterwards.
+            LeaseState::Waiting | LeaseState::Suspended | LeaseState::Held => {
                 matches!(self.refusals, Refusals::AwaitingVip | Refusals::DroppedUntil(_))
             }
         };

@@ -13,7 +13,7 @@ use super::claims::Claims;
 use super::reach::{Input, Job, Position, Situation, Subject};
 use super::{Address, AddressEvent, Core, Duty, Event, VipCommand, Want};
 use crate::clock::{BootMs, Now};
-use crate::lease::Standing;
+use crate::lease::LeaseState;
 
 /// The interval of the ticks while anything is changing. A duty that depends on time alone is at most this late.
 const TICK: Duration = Duration::from_millis(20);
@@ -37,13 +37,13 @@ impl Core {
 
     /// Returns true if this node has the lease, and is not waiting for its `acquire` command.
     pub fn is_serving(&self, now: BootMs) -> bool {
-        matches!(self.standing(now), Standing::Holding | Standing::Handover)
+        matches!(self.lease_state(now), LeaseState::Holding | LeaseState::Handover)
             && !self.commands.is_pending(VipCommand::Acquire)
     }
 
     /// Returns true if an add or a renewal that was decided in an earlier step is still allowed.
     pub fn may_renew(&self, now: BootMs) -> bool {
-        !self.lacks_gate(now) && matches!(self.want_address(now, self.standing(now)), Want::Hold | Want::Keep)
+        !self.lacks_gate(now) && matches!(self.want_address(now, self.lease_state(now)), Want::Hold | Want::Keep)
     }
 
     /// Gives the core the VIPs in the order of `Vip::addresses`, so that it can tell which are new to the cluster. With
@@ -103,7 +103,7 @@ impl Core {
             .facts
             .as_ref()
             .is_some_and(|facts| !facts.active.is_empty() && facts.active != facts.node);
-        has_successor && self.standing(now) == Standing::Idle && self.address_gone()
+        has_successor && self.lease_state(now) == LeaseState::Idle && self.address_gone()
     }
 
     pub(crate) fn lacks_carrier(&self) -> bool {
@@ -123,11 +123,11 @@ impl Core {
 
     /// Returns how long the next `Event::Tick` may wait.
     pub fn next_tick_in(&self, now: BootMs) -> Duration {
-        let calm = match self.standing(now) {
+        let calm = match self.lease_state(now) {
             _ if self.is_shutting_down || self.exit_notice.is_some() => Duration::ZERO,
             _ if self.commands.reacquire.lifts_source(now) => Duration::ZERO,
-            Standing::Idle | Standing::Lost if self.pbx.all_stopped() && self.address_gone() => IDLE_TICK,
-            Standing::Holding => {
+            LeaseState::Idle | LeaseState::Lost if self.pbx.all_stopped() && self.address_gone() => IDLE_TICK,
+            LeaseState::Holding => {
                 let lease_left = self.facts.as_ref().map(|facts| facts.lease_left(now));
                 let addresses = self.addresses().map(|address| address.may_sleep_for(now));
                 addresses
@@ -176,13 +176,13 @@ impl Core {
             .is_some_and(|address| address.trouble().is_some() && !address.held())
     }
 
-    pub(super) fn update_reach(&mut self, now: Now, standing: Standing) {
+    pub(super) fn update_reach(&mut self, now: Now, lease_state: LeaseState) {
         let is_serving = self.is_serving(now.boot) && self.address_ready() && !self.has_address_fault();
         let orders = self.orders.current();
         let situation = Situation {
-            position: match standing {
-                Standing::Idle if !self.lacks_carrier() && !self.is_off_network() => Position::Standby,
-                Standing::Holding if is_serving => Position::Active { term: self.role_term },
+            position: match lease_state {
+                LeaseState::Idle if !self.lacks_carrier() && !self.is_off_network() => Position::Standby,
+                LeaseState::Holding if is_serving => Position::Active { term: self.role_term },
                 _ => Position::Neither,
             },
             may_reacquire: self.commands.reacquire.may_repair(now.boot),
@@ -221,14 +221,14 @@ impl Core {
 
     /// Decides when the gate closes. Without a lease it stays closed until the PBX is gone too, because NAT can send
     /// from an address that was removed.
-    pub(super) fn update_gate(&mut self, now: BootMs, standing: Standing) {
+    pub(super) fn update_gate(&mut self, now: BootMs, lease_state: LeaseState) {
         let lease_until = self.facts.as_ref().and_then(|facts| facts.lease_until);
-        self.gate_closes_at = match standing {
-            Standing::Waiting => None,
-            Standing::Holding | Standing::Handover => lease_until,
-            Standing::Suspended if self.is_stalled(now) => lease_until,
+        self.gate_closes_at = match lease_state {
+            LeaseState::Waiting => None,
+            LeaseState::Holding | LeaseState::Handover => lease_until,
+            LeaseState::Suspended if self.is_stalled(now) => lease_until,
             // The time is never in the future, and never zero, which would open the gate.
-            Standing::Held => Some(BootMs(now.0 - now.0 % CLOSE_AGAIN_MS).max(BootMs(1))),
+            LeaseState::Held => Some(BootMs(now.0 - now.0 % CLOSE_AGAIN_MS).max(BootMs(1))),
             _ if self.address_gone() && self.pbx.all_stopped() => Some(BootMs(0)),
             // Close the gate at once, or keep the earlier time at which it has closed.
             _ => Some(self.gate_closes_at.filter(|at| at.0 > 0).map_or(now, |at| at.min(now))),

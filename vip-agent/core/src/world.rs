@@ -328,8 +328,8 @@ impl World {
             }
         }
         if !matches!(
-            self.core.standing(BootMs(self.now)),
-            Standing::Holding | Standing::Handover
+            self.core.lease_state(BootMs(self.now)),
+            LeaseState::Holding | LeaseState::Handover
         ) {
             self.asking_since = None;
         }
@@ -500,7 +500,7 @@ impl World {
     /// Asserts the invariants of a duty, at the moment at which it is decided.
     fn assert_duty_invariants(&self, duty: Duty) {
         let now = BootMs(self.now);
-        let standing = self.core.standing(now);
+        let lease_state = self.core.lease_state(now);
         let facts = self.core.facts.as_ref();
         match duty {
             Duty::AddVip | Duty::RenewVip => {
@@ -515,9 +515,9 @@ impl World {
                     "{duty:?} before the former owner's address is gone"
                 );
                 assert!(
-                    matches!(standing, Standing::Holding | Standing::Handover)
-                        || (standing == Standing::Suspended && facts.stalled),
-                    "{duty:?} while {standing:?}"
+                    matches!(lease_state, LeaseState::Holding | LeaseState::Handover)
+                        || (lease_state == LeaseState::Suspended && facts.stalled),
+                    "{duty:?} while {lease_state:?}"
                 );
                 // Another holder that has had time to answer the probes must be waited for, but only for a limited
                 // time.
@@ -533,7 +533,7 @@ impl World {
                 verb: Verb::Start | Verb::Revive | Verb::RestartService(_) | Verb::RestartServiceGracefully(_),
                 ..
             } => {
-                assert_eq!(standing, Standing::Holding, "started without the role");
+                assert_eq!(lease_state, LeaseState::Holding, "started without the role");
                 assert!(
                     facts.is_some_and(|facts| facts.writable),
                     "started without a file system"
@@ -554,7 +554,7 @@ impl World {
             }
             Duty::Unit {
                 unit, verb: Verb::Kill, ..
-            } if standing == Standing::Suspended => {
+            } if lease_state == LeaseState::Suspended => {
                 let begun = matches!(self.state(unit), "stopping");
                 assert!(
                     begun || self.core.has_stale_units || self.core.is_shutting_down,
@@ -568,24 +568,27 @@ impl World {
     /// Asserts the invariants that must hold after every step.
     fn assert_step_invariants(&self) {
         let now = BootMs(self.now);
-        let standing = self.core.standing(now);
+        let lease_state = self.core.lease_state(now);
         // The VIP stays through a stall of the disks, for as long as the lease lasts.
-        let lacks_lease = standing == Standing::Suspended && !self.core.is_stalled(now);
-        if matches!(standing, Standing::Idle | Standing::Lost) || lacks_lease {
-            assert_eq!(self.address_until, None, "address still here while {standing:?}");
+        let lacks_lease = lease_state == LeaseState::Suspended && !self.core.is_stalled(now);
+        if matches!(lease_state, LeaseState::Idle | LeaseState::Lost) || lacks_lease {
+            assert_eq!(self.address_until, None, "address still here while {lease_state:?}");
         }
         let is_catching_up = now < self.core.catching_up_until && self.core.is_lost_by_timeout();
-        if matches!(standing, Standing::Idle | Standing::Lost) && !is_catching_up {
+        if matches!(lease_state, LeaseState::Idle | LeaseState::Lost) && !is_catching_up {
             for unit in self.core.units(BootMs(self.now)) {
                 assert!(
                     matches!(unit.state, "unknown" | "stopped" | "stopping"),
-                    "{} is {} while {standing:?}",
+                    "{} is {} while {lease_state:?}",
                     unit.name,
                     unit.state
                 );
             }
         }
-        if self.core.role_term > 0 && self.core.released_term() >= self.core.role_term && standing != Standing::Idle {
+        if self.core.role_term > 0
+            && self.core.released_term() >= self.core.role_term
+            && lease_state != LeaseState::Idle
+        {
             assert_eq!(self.address_until, None, "released with the address here");
             assert!(!self.running.contains(&true), "released with units running");
         }

@@ -27,7 +27,11 @@ pub(crate) async fn watch(
     let mut seen = vec![BTreeSet::<PathBuf>::new(); critical.len()];
     loop {
         let mut faults = Vec::new();
-        for ((unit, runner), seen) in critical.iter().zip(&mut seen).filter(|_| cluster.mandate().is_active) {
+        for ((unit, runner), seen) in critical
+            .iter()
+            .zip(&mut seen)
+            .filter(|_| cluster.role_state().is_active)
+        {
             let processes = runner.processes().await;
             let scan = move || {
                 let host = mounts::own().unwrap_or_default();

@@ -230,7 +230,7 @@ async fn keep_drop_ins(drop_ins: Arc<Mutex<DropIns>>, binds: Arc<Binds>, report:
 
 /// Keeps the binds as the role requires, and watches for package updates.
 async fn watch_host(binds: Arc<Binds>, cluster: Arc<ClusterView>, sender: watch::Sender<Inventory>) {
-    let mut changes = cluster.mandates();
+    let mut changes = cluster.role_states();
     while !sender.is_closed() {
         let problems = binds.reconcile().await;
         let is_updating = packages::is_updating().await;

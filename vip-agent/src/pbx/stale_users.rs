@@ -189,7 +189,7 @@ pub(crate) async fn watch(binds: Arc<Binds>, cluster: Arc<ClusterView>, report: 
     let mut scanner = Scanner::default();
     loop {
         let binds = binds.clone();
-        let is_serving = cluster.mandate().is_writable;
+        let is_serving = cluster.role_state().is_writable;
         let scan = move || {
             let points = binds.replicated().into_iter().chain([binds.mount().to_owned()]);
             let host = mounts::own().unwrap_or_default();

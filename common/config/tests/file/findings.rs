@@ -95,7 +95,7 @@ fn durations_and_sizes_may_have_units() {
     directory.write(&GOOD.replace("tick_ms = 50", more));
     let config = load(&directory.config()).unwrap();
     assert_eq!(config.timers.grace, Duration::from_millis(2500));
-    assert_eq!(config.timers.forgetful_wait, Duration::from_secs(90));
+    assert_eq!(config.timers.unclean_wait, Duration::from_secs(90));
     assert_eq!(
         (config.scrub.every.as_secs(), config.store.log_bytes),
         (48 * 3600, 2 << 30)

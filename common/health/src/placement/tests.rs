@@ -49,7 +49,7 @@ fn pairs() -> impl Iterator<Item = (Option<Finding>, Option<Finding>)> {
 }
 
 /// Returns combinations of orders, in which a drain is given before and after each order that pins the role.
-fn standing_orders() -> Vec<Orders> {
+fn orders_in_force() -> Vec<Orders> {
     let pins = [
         (None, None, false),
         (Some(4), None, false),
@@ -94,7 +94,7 @@ fn for_each_active(mut check: impl FnMut(&Facts, Node, &Decision)) {
                 (0..3).for_each(|index| facts.nodes[index].priority = priorities[index]);
                 facts.calls = [None, Some(0), Some(3)][turn / 9 % 3];
                 turn += 1;
-                for orders in standing_orders() {
+                for orders in orders_in_force() {
                     facts.orders = orders;
                     check(&facts, holder, &place(&facts));
                 }
@@ -244,7 +244,7 @@ fn worsening_a_standby_never_attracts_the_pbx() {
 #[test]
 fn a_switchover_needs_an_equal_node_or_force() {
     for ((own, other), force) in pairs().flat_map(|pair| [(pair, false), (pair, true)]) {
-        for orders in standing_orders() {
+        for orders in orders_in_force() {
             let mut facts = facts(Role::Active(A), [own, other, None]);
             let switchover = Some(Switchover { to: Some(B), force });
             facts.orders = Orders { switchover, ..orders };
@@ -407,7 +407,7 @@ fn a_stop_by_hand_outlasts_its_node_but_a_restart_by_hand_does_not() {
 
 #[test]
 fn the_agent_reads_the_intent_of_every_order_from_its_flags() {
-    for orders in standing_orders() {
+    for orders in orders_in_force() {
         let intent = orders.intent();
         let flags = (intent.forbids_starts(), intent.suspends_supervision());
         assert_eq!(Intent::from_flags(flags.0, flags.1), intent);

@@ -25,7 +25,7 @@ use holdfast_proto::snapshot::record_request::Fact;
 use holdfast_proto::snapshot::{FinishedCommand, RecordRequest};
 
 use crate::restic::choice::{describe, host_and_file_system};
-use crate::restic::{self, Listed, Repository, Upkeep, check_releasable, settings_file};
+use crate::restic::{self, Housekeeping, Listed, Repository, check_releasable, settings_file};
 
 #[derive(Subcommand)]
 pub enum Backup {
@@ -136,7 +136,7 @@ impl Backup {
             Self::Save(save) => return save.run(),
             Self::Check { read_all, target } => {
                 let repository = repository(&target)?;
-                let checked = upkeep(&repository, &target).and_then(|upkeep| upkeep.check(read_all));
+                let checked = housekeeping(&repository, &target).and_then(|housekeeping| housekeeping.check(read_all));
                 record_command(&target, "backup check".into(), &checked);
                 checked?;
             }
@@ -187,8 +187,8 @@ fn repository(target: &Target) -> anyhow::Result<Repository> {
     Repository::open(&settings_file(target))
 }
 
-fn upkeep<'a>(repository: &'a Repository, target: &Target) -> anyhow::Result<Upkeep<'a>> {
-    Upkeep::new(repository, cluster(target)?, target)
+fn housekeeping<'a>(repository: &'a Repository, target: &Target) -> anyhow::Result<Housekeeping<'a>> {
+    Housekeeping::new(repository, cluster(target)?, target)
 }
 
 fn ensure_root() -> anyhow::Result<()> {

@@ -12,7 +12,7 @@ use holdfast_cluster::terminal::output::{complain, say};
 use holdfast_cluster::terminal::target::Target;
 use holdfast_proto::snapshot::record_request::Fact;
 
-use super::{record, record_command, repository, upkeep};
+use super::{housekeeping, record, record_command, repository};
 use crate::commands::snapshot::{self, RUN_FAILED};
 use crate::restic::{self, Failed, Job, Occasion, SNAPSHOT};
 
@@ -82,7 +82,7 @@ impl Run {
         } else {
             Occasion::Operator
         };
-        let done = upkeep(&repository, target).and_then(|upkeep| upkeep.after_backup(occasion));
+        let done = housekeeping(&repository, target).and_then(|housekeeping| housekeeping.after_backup(occasion));
         let done = done.context("after the backup was saved");
         Ok(done.map_or_else(|error| exit_code(&error, 1), |()| ExitCode::SUCCESS))
     }

@@ -10,6 +10,7 @@ pub(crate) mod deleted;
 pub(crate) mod download;
 pub(crate) mod history;
 pub(crate) mod holds;
+mod housekeeping;
 mod inventory;
 pub(crate) mod job;
 mod locks;
@@ -19,11 +20,11 @@ mod repository;
 mod site;
 mod standalone;
 mod state;
-mod upkeep;
 
 pub(crate) use download::check_room;
 pub(crate) use download::download;
 pub(crate) use history::check_current;
+pub(crate) use housekeeping::{Housekeeping, Occasion};
 pub(crate) use job::check_releasable;
 pub(crate) use job::{Job, check_name, release};
 pub(crate) use origin::{Backup, Listed, Origin};
@@ -33,7 +34,6 @@ pub(crate) use site::Site;
 pub(crate) use site::SiteFiles;
 pub(crate) use standalone::Standalone;
 pub(crate) use state::settings_file;
-pub(crate) use upkeep::{Occasion, Upkeep};
 
 /// The name of the snapshot, and so of the directory at the top of each backup.
 pub(crate) const SNAPSHOT: &str = holdfast_health::status::jobs::BACKUP;

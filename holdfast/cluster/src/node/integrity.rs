@@ -28,7 +28,7 @@ impl Integrity {
     pub fn open(local: Arc<LocalNode>) -> Result<Self, StoreError> {
         let (handle, id) = (&local.handle, local.id());
         let trust = Trust::load(handle.store().data.disk(), handle.lineage().history(), id)?;
-        handle.odd_one_out(trust.divergent.node.map(|node| node.0));
+        handle.set_divergent(trust.divergent.node.map(|node| node.0));
         Ok(Self {
             local,
             damage: Mutex::default(),
@@ -52,7 +52,7 @@ impl Integrity {
             let before = *trust;
             change(trust);
             if trust.divergent.node != before.divergent.node {
-                self.local.handle.odd_one_out(trust.divergent.node.map(|node| node.0));
+                self.local.handle.set_divergent(trust.divergent.node.map(|node| node.0));
             }
             *trust != before
         });

@@ -183,7 +183,7 @@ impl Current {
 
     pub fn reach(&self) -> Reach {
         Reach {
-            places: self.peers().map(|(id, node)| (id, node.replication())).collect(),
+            addresses: self.peers().map(|(id, node)| (id, node.replication())).collect(),
             tls: self.tls.clone(),
             rate_limit: None,
         }
@@ -391,7 +391,7 @@ impl Live {
         let changed = change(&members(&cluster))?;
         cluster.nodes = changed.nodes.iter().map(node).collect::<Result<_, _>>()?;
         cluster.revision = changed.revision;
-        let text = edit::with_places(&file, &cluster)?;
+        let text = edit::with_addresses(&file, &cluster)?;
         let original = text::read_bytes(&file).with_context(|| format!("reading {}", file.display()))?;
         if text::decode(&original) == text {
             return Ok(());
@@ -483,7 +483,7 @@ fn restore_membership(before: &Current) -> anyhow::Result<bool> {
     if found.revision >= before.cluster.revision || !is_same_cluster(&found, &before.cluster) {
         return Ok(false);
     }
-    edit::replace(file, &edit::with_places(file, &before.cluster)?)?;
+    edit::replace(file, &edit::with_addresses(file, &before.cluster)?)?;
     tracing::warn!(
         file = %file.display(),
         revision = found.revision,

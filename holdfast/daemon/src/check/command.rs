@@ -163,13 +163,13 @@ fn difference_lines(difference: &CheckDifference) -> String {
         format!(" ({})", printable(&difference.path))
     };
     // Each group lists nodes that agree with each other, such as `n1+n3`.
-    let odd = match difference.odd_one_out.as_str() {
+    let divergent = match difference.odd_one_out.as_str() {
         "" if difference.groups.iter().any(|group| group.contains('+')) => "the correct replica is unknown".to_owned(),
         "" => "no two nodes agree".to_owned(),
-        odd => format!("{odd} is the divergent replica"),
+        divergent => format!("{divergent} is the divergent replica"),
     };
     let mut line = format!(
-        "differs: {}{path}: {odd} [{}]\n",
+        "differs: {}{path}: {divergent} [{}]\n",
         printable(&difference.what),
         difference.groups.join(" | ")
     );
@@ -203,7 +203,7 @@ fn verdict_lines(outcome: Outcome, verdict: &CheckVerdict, is_limited: bool) -> 
             count(verdict.differences, "difference"),
             match verdict.mended {
                 0 => String::new(),
-                mended => format!("; {mended} of them repaired"),
+                repaired => format!("; {repaired} of them repaired"),
             }
         ),
         Outcome::Incomplete if verdict.mended > 0 => format!(

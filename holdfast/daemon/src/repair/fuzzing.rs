@@ -8,13 +8,13 @@ use holdfast_replicator::NodeId;
 use prost::Message as _;
 
 pub(in super::super) fn requests(data: &[u8]) {
-    if let Ok(mend) = MendRequest::decode(data) {
+    if let Ok(request) = MendRequest::decode(data) {
         let id = |_: &str| Some(NodeId(2));
-        if let Ok(order) = wire::decode(&mend, id) {
+        if let Ok(order) = wire::decode(&request, id) {
             let again = wire::decode(&wire::encode(order.clone(), |node| node.to_string()), id);
             assert_eq!(again.ok(), Some(order));
         }
-        assert_eq!(MendRequest::decode(&mend.encode_to_vec()[..]), Ok(mend));
+        assert_eq!(MendRequest::decode(&request.encode_to_vec()[..]), Ok(request));
     }
     let _ = BlockRequest::decode(data);
     let _ = ExamineRequest::decode(data);

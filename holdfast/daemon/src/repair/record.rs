@@ -16,7 +16,8 @@ pub(super) struct Record {
     pub(super) keys: u64,
     pub(super) bytes: u64,
     pub(super) found: u64,
-    pub(super) mended: u64,
+    #[serde(rename = "mended")]
+    pub(super) repaired: u64,
     /// True until the metadata has been verified against its digest. The scrub does not finish before that.
     pub(super) unverified: bool,
     /// True if the scrub found that the metadata does not match its digest, or that inodes are unreadable.
@@ -33,7 +34,8 @@ pub(super) struct Findings {
     pub(super) keys: u64,
     pub(super) bytes: u64,
     pub(super) found: u64,
-    pub(super) mended: u64,
+    #[serde(rename = "mended")]
+    pub(super) repaired: u64,
     pub(super) metadata_differ: bool,
     pub(super) unjudged: u64,
 }
@@ -69,7 +71,7 @@ impl Record {
             keys: self.keys,
             bytes: self.bytes,
             found: self.found,
-            mended: self.mended,
+            repaired: self.repaired,
             metadata_differ: self.metadata_differ,
             unjudged: self.unjudged,
         };

@@ -63,7 +63,7 @@ impl State {
             keys_total: self.keys_total,
             bytes: record.bytes,
             found: record.found,
-            mended: record.mended,
+            mended: record.repaired,
             next_unix_ms: if record.next.is_some() { 0 } else { self.next_unix_ms },
             trouble: self.error.clone().unwrap_or_default(),
             metadata_differ: record.metadata_differ,
@@ -72,7 +72,7 @@ impl State {
                 keys: last.keys,
                 bytes: last.bytes,
                 found: last.found,
-                mended: last.mended,
+                mended: last.repaired,
                 metadata_differ: last.metadata_differ,
                 unjudged: last.unjudged,
             }),
@@ -167,7 +167,7 @@ pub(in super::super) async fn follow(repairer: Arc<Repairer>) {
         state.record = record;
         // The list of unrepaired blocks was only in memory. If the last scrub left any, a new scrub finds them again
         // now instead of at the next scheduled time.
-        state.begin_now |= state.record.next.is_none() && state.record.found > state.record.mended;
+        state.begin_now |= state.record.next.is_none() && state.record.found > state.record.repaired;
     }
     let _ = tokio::time::timeout(START_DELAY, scrubber.wake.notified()).await;
     loop {
@@ -288,7 +288,7 @@ async fn run_to_end(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
             record.keys += keys;
             record.bytes += bytes;
             record.found += repaired.count + repaired.left.len() as u64;
-            record.mended += repaired.count;
+            record.repaired += repaired.count;
             record.unjudged += repaired.undecided.len() as u64;
             record.metadata_differ |= !step.unreadable.is_empty();
             record.next = step.next.map(|key| hex(&key));

@@ -20,7 +20,7 @@ pub(super) fn of(sources: &Sources, view: &View, agent: Option<&AgentReport>) ->
     let joins_survivor = view.survivor.is_some_and(|id| id != sources.local.id().0);
     let findings = (view.findings)
         .with_if(joins_survivor, Finding::Joining)
-        .with_if(view.forgetful || view.lag.is_far(), Finding::CatchingUp)
+        .with_if(view.unclean_start || view.lag.is_far(), Finding::CatchingUp)
         .with_if(resync_source(sources).is_some(), Finding::NeedsResync);
     if !sources.local.config.never_serves() {
         return findings;
@@ -74,7 +74,7 @@ fn details(sources: &Sources, view: &View, finding: Finding, mount_fault: Option
         Finding::SlowDisk | Finding::DiskStalled | Finding::DiskFull | Finding::DiskUnreadable => {
             view.disk.as_ref()?.fault.to_string()
         }
-        Finding::CatchingUp if view.forgetful => "it is catching up after an unclean shutdown".into(),
+        Finding::CatchingUp if view.unclean_start => "it is catching up after an unclean shutdown".into(),
         Finding::CatchingUp => format!(
             "it is catching up and lacks {} of the log",
             words::bytes(view.lag.bytes)

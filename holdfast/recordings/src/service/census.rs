@@ -26,8 +26,8 @@ pub(super) async fn run(session: &Session) {
     loop {
         let (began, settings) = (boottime(), session.settings().archive);
         let mut factor = PAUSE_FACTOR_WHILE_EMPTY;
-        // An error is ignored here, because `run_upkeep` reports a store that cannot be read. A count is discarded if
-        // the archive's settings have changed meanwhile.
+        // An error is ignored here, because `run_housekeeping` reports a store that cannot be read. A count is
+        // discarded if the archive's settings have changed meanwhile.
         if let Ok(census) = count(session, &mut reported)
             && session.settings().archive == settings
         {

@@ -35,7 +35,7 @@ use holdfast_system::clock::unix_ms;
 use parking_lot::Mutex;
 
 use crate::archiver;
-use crate::session::{Confirmed, Inputs, Session, Upkeep};
+use crate::session::{Confirmed, Housekeeping, Inputs, Session};
 use crate::sharing::Sharing;
 use threads::Threads;
 
@@ -137,7 +137,7 @@ impl Sessions {
             .keep_running("expiry", async move || expiry::run(&expiry_session).await);
         running
             .threads
-            .keep_running("recordings", async move || run_upkeep(&session).await);
+            .keep_running("recordings", async move || run_housekeeping(&session).await);
         *self.running.lock() = Some(running);
     }
 
@@ -170,13 +170,13 @@ impl Sessions {
     }
 }
 
-/// Runs the periodic maintenance of the recordings (`Upkeep`), and an archiver for the configured archive.
-async fn run_upkeep(session: &Arc<Session>) {
-    let mut upkeep = Upkeep::new(Arc::clone(session));
+/// Runs the periodic maintenance of the recordings (`Housekeeping`), and an archiver for the configured archive.
+async fn run_housekeeping(session: &Arc<Session>) {
+    let mut housekeeping = Housekeeping::new(Arc::clone(session));
     let mut archiving = Threads::new();
     let mut last_error = String::new();
     loop {
-        upkeep.follow_settings(|archive| {
+        housekeeping.follow_settings(|archive| {
             // Dropping the previous group cancels the threads that work with the old settings.
             archiving = Threads::new();
             if let Some(archive) = archive {
@@ -188,7 +188,7 @@ async fn run_upkeep(session: &Arc<Session>) {
         });
         // An error is logged only if the node still serves after it, and only if it differs from the last one.
         if session.is_serving()
-            && let Err(error) = upkeep.tick()
+            && let Err(error) = housekeeping.tick()
             && session.is_serving()
             && std::mem::replace(&mut last_error, format!("{error:#}")) != last_error
         {

@@ -7,16 +7,16 @@
 mod archives;
 mod confirmed;
 mod header;
+mod housekeeping;
 mod inventory;
 mod records;
 mod renames;
-mod upkeep;
 mod volume;
 
 pub(crate) use confirmed::Confirmed;
 pub(crate) use header::Outcome;
+pub(crate) use housekeeping::Housekeeping;
 pub(crate) use inventory::{Births, describe_copy, version_id};
-pub(crate) use upkeep::Upkeep;
 
 use std::collections::HashMap;
 use std::sync::Arc;

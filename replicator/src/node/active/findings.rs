@@ -124,7 +124,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Fault::Slow(_) => Finding::SlowDisk,
             Fault::Full => Finding::DiskFull,
             Fault::Unreadable(_) | Fault::CorruptMetadata(_) => Finding::DiskUnreadable,
-            Fault::Mending => Finding::DiskRecovering,
+            Fault::Recovering => Finding::DiskRecovering,
         });
         let is_late = self
             .observed

@@ -94,7 +94,7 @@ pub enum Fault {
     /// The metadata database is corrupt. This fault lasts until a resync.
     CorruptMetadata(String),
     /// The disk has recovered recently and is not trusted yet.
-    Mending,
+    Recovering,
 }
 
 impl fmt::Display for Fault {
@@ -112,7 +112,7 @@ impl fmt::Display for Fault {
                 out,
                 "its disk is full; changes are not applied until there is free space"
             ),
-            Self::Mending => write!(out, "its disk has only just recovered from a fault"),
+            Self::Recovering => write!(out, "its disk has only just recovered from a fault"),
         }
     }
 }

@@ -31,7 +31,7 @@
 
 use super::service::Service;
 use super::span;
-use holdfast_proto::history::{Stage, Standing};
+use holdfast_proto::history::{Stage, Standing as StoreState};
 use holdfast_proto::relation::Summary;
 use holdfast_storage::open::recover::Replaced;
 use holdfast_storage::store::ancestry::{Ancestry, Containment};
@@ -84,7 +84,7 @@ pub(super) struct Recovered<'a> {
 pub(super) struct Other<'a> {
     pub(super) id: u64,
     pub(super) history: u64,
-    pub(super) standing: &'a Standing,
+    pub(super) store_state: &'a StoreState,
     /// The peer's description of its store. An older release sends none.
     pub(super) summary: Option<&'a Summary>,
     /// True if the peer's side has replaced or removed this machine.
@@ -149,24 +149,24 @@ impl Recovered<'_> {
 
     /// Returns the verdict of a node that serves alone.
     pub(super) fn judge(&self, other: &Other<'_>) -> Verdict {
-        let (standing, is_ancestor) = (other.standing, self.ancestors.contains(&other.history));
+        let (store_state, is_ancestor) = (other.store_state, self.ancestors.contains(&other.history));
         let is_superseded = self.supersedes().any(|history| history == other.history);
-        match standing.stage() {
+        match store_state.stage() {
             // Rule 1: the peer has seen the quorum return, so this store is a restored copy.
             Stage::Quorum if other.history == self.history => Verdict::Yield,
-            _ if other.history == self.history || other.history == 0 || standing.obsolete => Verdict::NoConflict,
+            _ if other.history == self.history || other.history == 0 || store_state.obsolete => Verdict::NoConflict,
             // The other lone node's recovery has replaced this history.
-            Stage::Alone if standing.supersedes.contains(&self.history) => Verdict::Yield,
+            Stage::Alone if store_state.supersedes.contains(&self.history) => Verdict::Yield,
             Stage::Alone if !is_superseded => self.judge_lone_node(other),
             // The peer was resynced from another lone node. It cannot serve, and wins or loses together with that node.
             Stage::Joining if !is_superseded => Verdict::NoConflict,
-            Stage::Quorum if other.has_replaced_this_node && standing.quorum_serves => Verdict::Yield,
+            Stage::Quorum if other.has_replaced_this_node && store_state.quorum_serves => Verdict::Yield,
             Stage::Quorum => match self.winner(other) {
-                Some(Winner::Recovered) if !standing.quorum_serves && !self.has_mostly_served() => {
+                Some(Winner::Recovered) if !store_state.quorum_serves && !self.has_mostly_served() => {
                     Verdict::SupersedeIfBoth
                 }
                 Some(Winner::Recovered) => Verdict::Supersede,
-                Some(Winner::Other { .. }) if standing.quorum_serves => Verdict::Yield,
+                Some(Winner::Other { .. }) if store_state.quorum_serves => Verdict::Yield,
                 // The operator's confirmation is stale: it did not cover what the other side has written since.
                 Some(Winner::Other { is_unused: true }) => Verdict::Open,
                 Some(Winner::Other { is_unused: false }) => Verdict::Defer,
@@ -188,9 +188,9 @@ impl Recovered<'_> {
     pub(super) fn concedes(&self, other: &Other<'_>) -> bool {
         let record = other.summary.and_then(|summary| summary.service.as_ref());
         self.ancestors.contains(&other.history)
-            && other.standing.stage() == Stage::Quorum
-            && other.standing.quorum_serves
-            && !other.standing.obsolete
+            && other.store_state.stage() == Stage::Quorum
+            && other.store_state.quorum_serves
+            && !other.store_state.obsolete
             && record.is_some_and(|record| record.now_ms.abs_diff(self.now_ms) < SKEW_MAX_MS)
             && matches!(self.winner(other), Some(Winner::Other { .. }))
     }
@@ -198,8 +198,8 @@ impl Recovered<'_> {
     /// Returns true if this node, whose quorum has returned and has not conceded, tells the peer to stand down.
     /// `serves` is true if this node's quorum serves.
     pub(super) fn replaces(&self, other: &Other<'_>, serves: bool) -> bool {
-        let decides_itself = other.standing.stage() == Stage::Alone && other.summary.is_some();
-        let wins = match other.standing.quorum_serves {
+        let decides_itself = other.store_state.stage() == Stage::Alone && other.summary.is_some();
+        let wins = match other.store_state.quorum_serves {
             true => serves,
             false => self.winner(other).is_none_or(|winner| winner == Winner::Recovered),
         };
@@ -250,9 +250,9 @@ impl Recovered<'_> {
     fn judge_without_records(&self, other: &Other<'_>) -> Verdict {
         let other_wins = match self.ancestors.contains(&other.history) {
             true => self.was_mistaken(other),
-            false => self.served_ms == 0 || other.standing.quorum_since_term != 0,
+            false => self.served_ms == 0 || other.store_state.quorum_since_term != 0,
         };
-        match (other_wins, other.standing.quorum_serves) {
+        match (other_wins, other.store_state.quorum_serves) {
             (false, _) => Verdict::Supersede,
             (true, false) => Verdict::Open,
             (true, true) => Verdict::Yield,
@@ -265,19 +265,19 @@ impl Recovered<'_> {
     /// Nodes that were restored from backups use old terms again, so the quorum's first entry must also fit this node's
     /// ancestry.
     fn was_mistaken(&self, other: &Other<'_>) -> bool {
-        let (standing, origin) = (other.standing, self.origin);
-        let start = standing.quorum_start.as_ref().map(span::decode);
-        let is_unbroken = (1..=origin.replaced.last_term.0).contains(&standing.quorum_since_term)
+        let (store_state, origin) = (other.store_state, self.origin);
+        let start = store_state.quorum_start.as_ref().map(span::decode);
+        let is_unbroken = (1..=origin.replaced.last_term.0).contains(&store_state.quorum_since_term)
             && !start.is_some_and(|start| origin.ancestry.contradicts(&start));
         // A peer that has not yet applied its log may have met the recovered store itself.
         let is_later_store = |joined: &u64| *joined > origin.replaced.joined.0 && *joined != origin.joined;
-        let has_rejoined = standing.known_joined.get(&self.id).is_some_and(is_later_store);
+        let has_rejoined = store_state.known_joined.get(&self.id).is_some_and(is_later_store);
         other.history == origin.replaced.history && (is_unbroken || has_rejoined)
     }
 
     /// Applies rule 2.
     fn judge_lone_node(&self, other: &Other<'_>) -> Verdict {
-        let theirs_ms = other.standing.served_ms;
+        let theirs_ms = other.store_state.served_ms;
         if self.id > other.id || self.served_ms.max(theirs_ms) == 0 {
             Verdict::Open
         } else if self.served_ms > theirs_ms {
@@ -340,11 +340,11 @@ mod tests {
         }
     }
 
-    fn other(id: u64, history: u64, standing: &Standing) -> Other<'_> {
+    fn other(id: u64, history: u64, store_state: &StoreState) -> Other<'_> {
         Other {
             id,
             history,
-            standing,
+            store_state,
             summary: None,
             has_replaced_this_node: false,
             heard_ago_ms: 0,
@@ -382,7 +382,7 @@ mod tests {
                 ..Summary::default()
             };
             let history = if summary.recovered { SIBLING } else { OLD };
-            let (own, standing) = (service(500, self.own, 0), quorum(90, !self.they_are_down));
+            let (own, store_state) = (service(500, self.own, 0), quorum(90, !self.they_are_down));
             let recovered = Recovered {
                 service: &own,
                 now_ms: 1_000_000,
@@ -390,7 +390,7 @@ mod tests {
             };
             let other = Other {
                 summary: Some(&summary),
-                ..other(2, history, &standing)
+                ..other(2, history, &store_state)
             };
             decide(&recovered, &other)
         }
@@ -538,17 +538,17 @@ mod tests {
         assert_eq!(served(&[(501, 1000)], &[(990, 1000)]).decide(replaced), Verdict::Yield);
     }
 
-    fn quorum(since_term: u64, serves: bool) -> Standing {
-        Standing {
+    fn quorum(since_term: u64, serves: bool) -> StoreState {
+        StoreState {
             stage: Stage::Quorum.into(),
             quorum_since_term: since_term,
             quorum_serves: serves,
-            ..Standing::default()
+            ..StoreState::default()
         }
     }
 
-    fn verdict(history: u64, standing: &Standing) -> Verdict {
-        lone(1, OWN, 9000).judge(&other(2, history, standing))
+    fn verdict(history: u64, store_state: &StoreState) -> Verdict {
+        lone(1, OWN, 9000).judge(&other(2, history, store_state))
     }
 
     #[test]
@@ -563,7 +563,7 @@ mod tests {
         assert_eq!(verdict(OLD, &quorum(6, true)), Verdict::Supersede);
         assert_eq!(verdict(OLD, &quorum(0, false)), Verdict::Supersede);
         assert_eq!(
-            verdict(OLD, &Standing::default()),
+            verdict(OLD, &StoreState::default()),
             Verdict::Supersede,
             "an older release"
         );
@@ -571,14 +571,14 @@ mod tests {
 
     #[test]
     fn a_recovery_is_not_repeated_by_a_copy_after_the_node_has_rejoined() {
-        let mut standing = quorum(90, true);
-        standing.known_joined.insert(1, 40);
-        assert_eq!(verdict(OLD, &standing), Verdict::Supersede);
-        standing.known_joined.insert(1, 41);
-        assert_eq!(verdict(OLD, &standing), Verdict::Yield);
-        standing.known_joined.insert(1, 70);
+        let mut store_state = quorum(90, true);
+        store_state.known_joined.insert(1, 40);
+        assert_eq!(verdict(OLD, &store_state), Verdict::Supersede);
+        store_state.known_joined.insert(1, 41);
+        assert_eq!(verdict(OLD, &store_state), Verdict::Yield);
+        store_state.known_joined.insert(1, 70);
         assert_eq!(
-            verdict(OLD, &standing),
+            verdict(OLD, &store_state),
             Verdict::Supersede,
             "this is the recovered store"
         );
@@ -586,7 +586,7 @@ mod tests {
 
     #[test]
     fn restored_nodes_that_use_an_old_term_again_have_had_a_break() {
-        let since = |first| Standing {
+        let since = |first| StoreState {
             quorum_start: Some(span(5, first, first)),
             ..quorum(5, true)
         };
@@ -597,9 +597,9 @@ mod tests {
     #[test]
     fn a_quorum_of_another_recovery_wins_unless_it_starts_while_the_lone_node_serves() {
         assert_eq!(verdict(SIBLING, &quorum(9, true)), Verdict::Yield);
-        let standing = &quorum(0, false);
-        assert_eq!(verdict(SIBLING, standing), Verdict::Supersede);
-        assert_eq!(lone(1, OWN, 0).judge(&other(2, SIBLING, standing)), Verdict::Open);
+        let store_state = &quorum(0, false);
+        assert_eq!(verdict(SIBLING, store_state), Verdict::Supersede);
+        assert_eq!(lone(1, OWN, 0).judge(&other(2, SIBLING, store_state)), Verdict::Open);
     }
 
     proptest! {
@@ -607,14 +607,14 @@ mod tests {
         #[test]
         fn only_one_of_two_lone_nodes_decides(served in [0_u64..3, 0..3], heard in [0_u64..3, 0..3]) {
             let judge = |own: usize| {
-                let standing = &Standing {
+                let store_state = &StoreState {
                     stage: Stage::Alone.into(),
                     served_ms: heard[own],
                     supersedes: vec![OLD],
-                    ..Standing::default()
+                    ..StoreState::default()
                 };
                 let (id, history) = [(2, SIBLING), (1, OWN)][own];
-                lone(own as u64 + 1, [OWN, SIBLING][own], served[own]).judge(&other(id, history, standing))
+                lone(own as u64 + 1, [OWN, SIBLING][own], served[own]).judge(&other(id, history, store_state))
             };
             prop_assert_eq!(judge(1), Verdict::Open);
             prop_assert_eq!(judge(0) == Verdict::Open, served[0] == 0 && heard[0] == 0);

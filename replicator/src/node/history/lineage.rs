@@ -13,8 +13,8 @@ use super::relation::{Own, Relation, Report};
 use super::relations::{PeerRecord, Relations};
 use super::service::{Moment, Period, Service, ServiceRecorder};
 use super::span;
-use super::stranded::Unshared;
-use holdfast_proto::history::{EntryHash, Stage, Standing};
+use super::unshared::Unshared;
+use holdfast_proto::history::{EntryHash, Stage, Standing as StoreState};
 use holdfast_proto::relation::Summary;
 use holdfast_storage::store::ancestry::Ancestry;
 use parking_lot::{Mutex, MutexGuard};
@@ -62,7 +62,7 @@ pub struct Lineage {
 #[derive(Debug, Default)]
 struct State {
     own: Own,
-    standing: Standing,
+    store_state: StoreState,
     /// The time of the last tick.
     now: Moment,
     recorder: ServiceRecorder,
@@ -78,7 +78,7 @@ struct State {
     refused: BTreeMap<u64, Refusal>,
     /// True if this node serves alone, and the contest with another side is not decided yet.
     is_contest_open: bool,
-    /// The stranded writes that each node's former machine has reported last, and when.
+    /// The unshared writes that each node's former machine has reported last, and when.
     former_members: BTreeMap<u64, (Period, u64)>,
     /// The peer that has last reported that this machine was replaced or removed, and when.
     replaced: Option<(String, u64)>,
@@ -102,7 +102,7 @@ pub struct Introduction {
     /// A node with one of these histories must stand down.
     pub succeeds: Vec<u64>,
     /// The sender's stage and service. An older release sends none, which gives the default.
-    pub standing: Standing,
+    pub store_state: StoreState,
     /// The sender's description of its store. An older release sends none.
     pub summary: Option<Summary>,
     /// The sender's side has replaced or removed the receiver's machine. Only a refusal says this.
@@ -115,7 +115,7 @@ impl Introduction {
         Other {
             id,
             history: self.history,
-            standing: &self.standing,
+            store_state: &self.store_state,
             summary: self.summary.as_ref(),
             has_replaced_this_node: self.has_replaced_receiver,
             heard_ago_ms,
@@ -126,7 +126,7 @@ impl Introduction {
 /// What the node reports about itself at each tick.
 pub(super) struct Update {
     pub(super) own: Own,
-    pub(super) standing: Standing,
+    pub(super) store_state: StoreState,
     pub(super) now: Moment,
     /// How long ago the lease is known to have been held, while this node leads or follows.
     pub(super) served_ago_ms: Option<u64>,
@@ -206,9 +206,9 @@ impl Lineage {
             history: self.history(),
             // A node that has conceded names its own history, which makes the other nodes of its quorum stand down too.
             succeeds: announced.chain(state.has_conceded.then(|| self.history())).collect(),
-            standing: Standing {
+            store_state: StoreState {
                 obsolete,
-                ..state.standing.clone()
+                ..state.store_state.clone()
             },
             summary: Some(summary),
             has_replaced_receiver: false,
@@ -220,7 +220,7 @@ impl Lineage {
         let has_returned = !self.succeeds().is_empty();
         let mut state = self.state();
         if has_returned
-            && state.standing.quorum_serves
+            && state.store_state.quorum_serves
             && state
                 .dismissed_ms
                 .is_none_or(|at_ms| state.now.boot_ms > at_ms + STAND_DOWN_MS)
@@ -239,11 +239,11 @@ impl Lineage {
         if may_replace
             && self
                 .as_recovered(&state)
-                .replaces(&theirs.as_other(0, 0), state.standing.quorum_serves)
+                .replaces(&theirs.as_other(0, 0), state.store_state.quorum_serves)
         {
             own.succeeds.push(theirs.history);
         }
-        if own.succeeds.contains(&theirs.history) && !theirs.standing.obsolete {
+        if own.succeeds.contains(&theirs.history) && !theirs.store_state.obsolete {
             state.dismissed_ms = Some(state.now.boot_ms);
         }
         own
@@ -252,7 +252,7 @@ impl Lineage {
     /// Handles the handshake of a member, and returns false if the two nodes must not replicate.
     pub fn meet(&self, id: u64, name: &str, theirs: &Introduction, now_ms: u64) -> bool {
         self.hear(name, &theirs.succeeds);
-        let stage = theirs.standing.stage();
+        let stage = theirs.store_state.stage();
         match &theirs.summary {
             Some(summary) => self.hear_summary(id, summary),
             None => self.hear_report(&Report {
@@ -293,18 +293,18 @@ impl Lineage {
         (now_ms <= heard_ms + HEARD_MS).then_some(peer)
     }
 
-    /// Records the stranded writes that a replaced or removed machine reports, which are writes that only it has. They
+    /// Records the unshared writes that a replaced or removed machine reports, which are writes that only it has. They
     /// are kept apart from the relations, where its Raft id stands for the machine that replaced it.
     pub(crate) fn hear_former_member(&self, id: u64, summary: &Summary) {
         let state = &mut *self.state();
-        let stranded = summary.stranded.iter().find(|writes| writes.store == state.own.store);
-        if let Some(period) = stranded.and_then(|writes| writes.period) {
+        let unshared = summary.stranded.iter().find(|writes| writes.store == state.own.store);
+        if let Some(period) = unshared.and_then(|writes| writes.period) {
             state.former_members.insert(id, (period.into(), state.now.boot_ms));
         }
     }
 
-    /// Returns the stranded writes on the former machine of the node `id`, as long as that machine keeps connecting.
-    pub(crate) fn stranded_on_former(&self, id: u64, now_ms: u64) -> Option<Period> {
+    /// Returns the unshared writes on the former machine of the node `id`, as long as that machine keeps connecting.
+    pub(crate) fn unshared_on_former(&self, id: u64, now_ms: u64) -> Option<Period> {
         let (period, heard_ms) = *self.state().former_members.get(&id)?;
         (now_ms <= heard_ms + HEARD_MS).then_some(period)
     }
@@ -312,7 +312,7 @@ impl Lineage {
     /// Returns a peer that has another history, and whose side serves.
     pub fn serving_rival(&self) -> Option<String> {
         let serves =
-            |refusal: &&Refusal| refusal.theirs.standing.quorum_serves || refusal.theirs.standing.served_ms > 0;
+            |refusal: &&Refusal| refusal.theirs.store_state.quorum_serves || refusal.theirs.store_state.served_ms > 0;
         self.state()
             .refused
             .values()
@@ -344,7 +344,7 @@ impl Lineage {
             ancestry: newest.iter().copied().map(span::encode).collect(),
             forked: state.relations.forked(),
             service: (service.history == own.history).then(|| service.encode(state.now.unix_ms)),
-            stranded: state.relations.stranded(),
+            stranded: state.relations.unshared(),
         }
     }
 
@@ -435,11 +435,11 @@ impl Lineage {
 
     /// Records the period of this store's writes that the peer lacks, if the two are still in conflict or this store is
     /// obsolete.
-    pub(super) fn set_stranded(&self, peer: u64, writes: Option<Period>) {
+    pub(super) fn set_unshared(&self, peer: u64, writes: Option<Period>) {
         let mut state = self.state();
         let record = state.relations.records.get_mut(&peer);
         if let Some(record) = record.filter(|record| record.relation.is_conflict() || self.outlived().is_some()) {
-            record.own_stranded = writes;
+            record.own_unshared = writes;
         }
     }
 
@@ -458,7 +458,7 @@ impl Lineage {
             history: self.history(),
             ancestors: &self.ancestors,
             origin: &self.origin,
-            served_ms: state.standing.served_ms,
+            served_ms: state.store_state.served_ms,
             service: &state.recorder.service,
             committed: &state.own.committed,
             now_ms: state.now.unix_ms,
@@ -473,7 +473,7 @@ impl Lineage {
             is_obsolete: self.outlived().is_some(),
             ..update.own
         };
-        (state.standing, state.now) = (update.standing, now);
+        (state.store_state, state.now) = (update.store_state, now);
         state.recorder.follow(state.own.history);
         if let Some(ago_ms) = update.served_ago_ms.filter(|_| state.own.history != 0) {
             state.recorder.note(Moment {
@@ -482,12 +482,12 @@ impl Lineage {
             });
         }
         if state.own.leader != 0 {
-            // The writes of a side that serves are not stranded.
+            // The writes of a side that serves are not unshared.
             state
                 .relations
                 .records
                 .values_mut()
-                .for_each(|record| record.own_stranded = None);
+                .for_each(|record| record.own_unshared = None);
         }
 
         // Drop old handshakes and verdicts first, so that only peers that are still there are judged.
@@ -503,7 +503,7 @@ impl Lineage {
                 (lone.judge(&refusal.theirs.as_other(*id, heard_ago_ms)), *id)
             };
             let verdicts = state.refused.iter().map(judge).collect();
-            state.standing.supersedes = lone.supersedes().collect();
+            state.store_state.supersedes = lone.supersedes().collect();
             if let Some(winner) = state.decide(verdicts) {
                 self.is_outlived_by(&winner);
             }
@@ -563,7 +563,8 @@ impl State {
     fn expire_verdicts(&mut self) {
         let now_ms = self.now.boot_ms;
         self.defeated.retain(|history, ended_ms| {
-            let is_told = |refusal: &Refusal| refusal.theirs.history == *history && !refusal.theirs.standing.obsolete;
+            let is_told =
+                |refusal: &Refusal| refusal.theirs.history == *history && !refusal.theirs.store_state.obsolete;
             self.refused
                 .retain(|_, refusal| !is_told(refusal) || now_ms <= refusal.last_ms + GONE_MS);
             if !self.refused.values().any(is_told) {
@@ -593,12 +594,12 @@ impl State {
                 .filter(|(_, other)| other.theirs.history == refusal.theirs.history);
             // The second node of a side may get a different verdict, so the lone node waits a moment for it.
             let is_due = has_heard_both
-                || refusal.theirs.standing.stage() == Stage::Alone
+                || refusal.theirs.store_state.stage() == Stage::Alone
                 || now_ms >= refusal.first_ms + SECOND_PEER_MS;
             // A quorum of which one node has stood down cannot serve again, so the lone node does not wait for it. This
             // happens if the lone node stops after only one of the two nodes has heard its verdict.
-            let is_of_quorum = |refusal: &Refusal| refusal.theirs.standing.stage() == Stage::Quorum;
-            let has_stood_down = |other: &Refusal| is_of_quorum(other) && other.theirs.standing.obsolete;
+            let is_of_quorum = |refusal: &Refusal| refusal.theirs.store_state.stage() == Stage::Quorum;
+            let has_stood_down = |other: &Refusal| is_of_quorum(other) && other.theirs.store_state.obsolete;
             let has_lost_quorum = is_of_quorum(refusal) && side.clone().any(|(_, other)| has_stood_down(other));
             match side.clone().map(|(verdict, _)| *verdict).max() {
                 Some(Verdict::Open | Verdict::Defer) if has_lost_quorum => {}

@@ -7,8 +7,8 @@ use super::contest::Origin;
 use super::lineage::Lineage;
 use super::relations::PeerRecord;
 use super::service::Service;
-use super::store_ids::print;
-use super::stranded::{Unshared, unix_ms};
+use super::store_ids::fingerprint;
+use super::unshared::{Unshared, unix_ms};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::disk::state_file::{self, Contents};
 use holdfast_storage::error::StoreError;
@@ -81,7 +81,7 @@ pub fn record_confirmation<D: Disk, M: Meta>(
     confirmed_ms: u64,
 ) -> Result<(), StoreError> {
     let confirmation = Confirmation {
-        store: print(&hex(&store_id)),
+        store: fingerprint(&hex(&store_id)),
         confirmed_ms,
         separated_ms: last_change_of(opened).map_or(0, unix_ms),
     };
@@ -95,7 +95,7 @@ pub(crate) fn recorded_history(disk: &impl Disk) -> Result<u64, StoreError> {
 
 /// Reads the relations of a store that is not open, by the peers' Raft ids.
 pub(crate) fn stored_relations(disk: &impl Disk, store_id: &str) -> Result<BTreeMap<u64, PeerRecord>, StoreError> {
-    let stored = read::<StoredRelations>(disk, RELATIONS)?.filter(|stored| stored.store == print(store_id));
+    let stored = read::<StoredRelations>(disk, RELATIONS)?.filter(|stored| stored.store == fingerprint(store_id));
     Ok(stored.unwrap_or_default().peers)
 }
 
@@ -103,7 +103,7 @@ pub(crate) fn stored_relations(disk: &impl Disk, store_id: &str) -> Result<BTree
 /// the end of its log, so all of it counts.
 pub(crate) fn never_rejoins(disk: &impl Disk, identity: &Identity) -> Result<bool, StoreError> {
     let relations = stored_relations(disk, &hex(&identity.store))?;
-    let is_left_out = |peer: &PeerRecord| peer.relation.is_lasting_conflict() && peer.own_stranded.is_some();
+    let is_left_out = |peer: &PeerRecord| peer.relation.is_lasting_conflict() && peer.own_unshared.is_some();
     let has_lost = recover::outlived(disk)?.is_some() || relations.values().any(is_left_out);
     Ok(has_lost || recover::is_recovering(disk)?)
 }
@@ -116,7 +116,7 @@ pub(in crate::node) struct LineageFiles {
     is_elsewhere: bool,
     relations: BTreeMap<u64, PeerRecord>,
     service: Service,
-    /// For each peer, the part of the log in which the stranded writes were searched last.
+    /// For each peer, the part of the log in which the unshared writes were searched last.
     searched: BTreeMap<u64, Unshared>,
 }
 
@@ -135,7 +135,7 @@ impl LineageFiles {
         // At the first start after a forced recovery, the service record begins with the operator's confirmation.
         let mut service = files.service.clone();
         if let Some(confirmation) =
-            read::<Confirmation>(disk, CONFIRMED)?.filter(|confirmation| confirmation.store == print(&store_id))
+            read::<Confirmation>(disk, CONFIRMED)?.filter(|confirmation| confirmation.store == fingerprint(&store_id))
             && service.history != lineage.history()
         {
             service = Service {
@@ -145,7 +145,7 @@ impl LineageFiles {
                 periods: Vec::new(),
             };
         }
-        lineage.restore(print(&store_id), files.relations.clone(), service);
+        lineage.restore(fingerprint(&store_id), files.relations.clone(), service);
         if let Some(by) = recover::outlived(disk)? {
             lineage.is_outlived_by(&by);
         }
@@ -171,7 +171,7 @@ impl LineageFiles {
             recover::note_elsewhere(disk, at)?;
             self.is_elsewhere = true;
         }
-        self.find_stranded_writes(log, lineage);
+        self.find_unshared_writes(log, lineage);
         let peers = lineage.relations();
         if peers != self.relations {
             let stored = StoredRelations {
@@ -189,7 +189,7 @@ impl LineageFiles {
     }
 
     /// Searches the log for the writes that each winning peer lacks. A range that was searched last time is skipped.
-    fn find_stranded_writes<D: Disk>(&mut self, log: &LogReader<D>, lineage: &Lineage) {
+    fn find_unshared_writes<D: Disk>(&mut self, log: &LogReader<D>, lineage: &Lineage) {
         // Until the older segments are indexed, the log seems to start later than it does.
         let unshared = lineage.unshared().into_iter().filter(|_| log.is_whole());
         let searched = std::mem::replace(&mut self.searched, unshared.collect());
@@ -202,7 +202,7 @@ impl LineageFiles {
             let writes = unshared
                 .writes(&log.clone())
                 .unwrap_or_else(|_| Some(Default::default()));
-            lineage.set_stranded(*peer, writes);
+            lineage.set_unshared(*peer, writes);
         }
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! These files add methods to `Node`:
 //!
-//! - `standing` reports the state of this node's store, and acts on a conflict with a peer's.
-//! - `founding` decides whether nodes with empty stores may create a file system.
+//! - `store_state` reports the state of this node's store, and acts on a conflict with a peer's.
+//! - `bootstrap` decides whether nodes with empty stores may create a file system.
 //! - `survivor` returns a node that serves alone to a quorum.
 //!
 //! These files have the state:
@@ -18,18 +18,18 @@
 //!
 //! - `relation` decides whether two nodes may share data.
 //! - `contest` decides which side continues if they may not.
-//! - `stranded` finds the writes that only the losing side has.
+//! - `unshared` finds the writes that only the losing side has.
 //! - `span` converts a range of log entries between its stored form and its message.
 
+pub(super) mod bootstrap;
 mod contest;
-pub(super) mod founding;
 pub mod lineage;
 pub(crate) mod lineage_files;
 pub(crate) mod relation;
 pub(super) mod relations;
 pub(crate) mod service;
 pub(crate) mod span;
-pub(super) mod standing;
 pub mod store_ids;
-mod stranded;
+pub(super) mod store_state;
 mod survivor;
+mod unshared;

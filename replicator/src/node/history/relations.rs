@@ -1,7 +1,7 @@
 //! Keeps the `Relation` with each peer, together with the store that it concerns. A relation ends when either store is
 //! replaced. This module does no I/O; `lineage_files` stores the table.
 //!
-//! *Stranded* writes are those that only the losing side of a conflict has (see `stranded`).
+//! *Unshared* writes are those that only the losing side of a conflict has (see `unshared`).
 
 use super::relation::{Own, Relation, Report, relate};
 use super::service::Period;
@@ -21,9 +21,11 @@ pub(crate) struct PeerRecord {
     #[serde(with = "proof")]
     pub(crate) proof: Option<EntryHash>,
     /// The period of this store's writes that the peer lacks. It is set while this node is on the losing side.
-    pub(crate) own_stranded: Option<Period>,
+    #[serde(rename = "own_stranded")]
+    pub(crate) own_unshared: Option<Period>,
     /// The period of the peer's writes that this store lacks, as the peer has reported it.
-    pub(crate) their_stranded: Option<Period>,
+    #[serde(rename = "their_stranded")]
+    pub(crate) their_unshared: Option<Period>,
 }
 
 /// What a peer has reported since this node started.
@@ -62,11 +64,11 @@ impl Relations {
             record.store = theirs.store;
         }
         let relation = relate(own, theirs, record.relation);
-        // The details of a conflict end with it. Only an obsolete store keeps its stranded writes.
+        // The details of a conflict end with it. Only an obsolete store keeps its unshared writes.
         if !relation.is_conflict() {
             record = PeerRecord {
                 store: record.store,
-                own_stranded: record.own_stranded.filter(|_| own.is_obsolete),
+                own_unshared: record.own_unshared.filter(|_| own.is_obsolete),
                 ..PeerRecord::default()
             };
         }
@@ -82,11 +84,11 @@ impl Relations {
         let heard = self.heard.entry(id).or_default();
         heard.ancestry = report.ancestry;
         heard.separated_ms = summary.service.as_ref().map_or(0, |service| service.separated_ms);
-        let stranded = summary.stranded.iter().find(|writes| writes.store == own.store);
-        let period = stranded
+        let unshared = summary.stranded.iter().find(|writes| writes.store == own.store);
+        let period = unshared
             .and_then(|writes| writes.period)
             .filter(|_| relation.is_conflict());
-        self.records.entry(id).or_default().their_stranded = period.map(Period::from);
+        self.records.entry(id).or_default().their_unshared = period.map(Period::from);
         relation
     }
 
@@ -108,15 +110,15 @@ impl Relations {
         forked.map(|record| record.store).collect()
     }
 
-    /// Returns this store's stranded writes for each peer that lacks some.
-    pub(super) fn stranded(&self) -> Vec<StrandedWrites> {
-        let stranded_of = |record: &PeerRecord| {
+    /// Returns this store's unshared writes for each peer that lacks some.
+    pub(super) fn unshared(&self) -> Vec<StrandedWrites> {
+        let unshared_of = |record: &PeerRecord| {
             Some(StrandedWrites {
                 store: record.store,
-                period: Some(record.own_stranded?.into()),
+                period: Some(record.own_unshared?.into()),
             })
         };
-        self.records.values().filter_map(stranded_of).collect()
+        self.records.values().filter_map(unshared_of).collect()
     }
 }
 

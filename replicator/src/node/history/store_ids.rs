@@ -6,7 +6,7 @@
 //!
 //! The shown store becomes the known one if it comes from a later resync, or if the third node *vouches* for it. Only
 //! the current leader can confirm a store from an earlier resync. State messages name a store by its *fingerprint*, or
-//! "print", which is a hash of its id.
+//! *fingerprint*, which is a hash of its id.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,7 @@ pub(crate) struct Known {
 }
 
 /// Returns the fingerprint of a store id, as used in `NodeState::third_store`.
-pub fn print(store: &str) -> u64 {
+pub fn fingerprint(store: &str) -> u64 {
     let hash = blake3::hash(store.as_bytes());
     u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash is longer"))
 }
@@ -63,7 +63,7 @@ impl Known {
         match self.store.strip_prefix(FROM_LEADER) {
             Some(fingerprint) => fingerprint.parse().unwrap_or(0),
             None if self.store == DISPUTED => 0,
-            None => print(&self.store),
+            None => fingerprint(&self.store),
         }
     }
 
@@ -197,9 +197,9 @@ impl StoreIds {
     }
 
     /// Returns the fingerprint of each peer's known store.
-    pub fn prints(&self) -> BTreeMap<u64, u64> {
-        let prints = self.known.iter().map(|(peer, known)| (*peer, known.fingerprint()));
-        prints.collect()
+    pub fn fingerprints(&self) -> BTreeMap<u64, u64> {
+        let fingerprints = self.known.iter().map(|(peer, known)| (*peer, known.fingerprint()));
+        fingerprints.collect()
     }
 
     /// Returns the index at which the last resync of each peer's known store ended.
@@ -332,9 +332,9 @@ mod tests {
         let mut ids = StoreIds::default();
         assert!(ids.accepts(2, "aa", 70) && ids.accepts(3, "bb", 80));
         assert!(!ids.accepts(2, "cc", 0) && !ids.accepts(3, "dd", 0));
-        assert!(!ids.accept_shown_store(2, print("aa")), "a delayed message");
-        assert!(ids.accept_shown_store(2, print("cc")) && ids.is_heard(2));
-        assert_eq!(ids.vouched(2, print("dd")), Some(3));
+        assert!(!ids.accept_shown_store(2, fingerprint("aa")), "a delayed message");
+        assert!(ids.accept_shown_store(2, fingerprint("cc")) && ids.is_heard(2));
+        assert_eq!(ids.vouched(2, fingerprint("dd")), Some(3));
     }
 
     #[test]
@@ -342,12 +342,15 @@ mod tests {
         let mut ids = StoreIds::default();
         assert!(ids.accepts(2, "leader", 0) && ids.accepts(3, "later", 70));
         assert!(!ids.accepts(3, "earlier", 9));
-        assert_eq!(ids.vouched(2, print("earlier")), None);
-        for other in [0, print("later"), print("unknown")] {
+        assert_eq!(ids.vouched(2, fingerprint("earlier")), None);
+        for other in [0, fingerprint("later"), fingerprint("unknown")] {
             assert!(!ids.accept_leaders_store(3, other) && ids.is_strange(3));
         }
-        assert!(ids.accept_leaders_store(3, print("earlier")) && ids.is_heard(3));
-        assert!(!ids.accept_leaders_store(3, print("earlier")), "it is known already");
+        assert!(ids.accept_leaders_store(3, fingerprint("earlier")) && ids.is_heard(3));
+        assert!(
+            !ids.accept_leaders_store(3, fingerprint("earlier")),
+            "it is known already"
+        );
         assert!(!ids.accepts(3, "new disk", 0));
         assert!(ids.accepts(3, "resynced", 10));
     }
@@ -415,14 +418,14 @@ mod tests {
         let load = || StoreIds::load(directory.path()).unwrap();
         let mut ids = load();
         ids.told(2, 0);
-        ids.told(2, print("old"));
-        ids.told(2, print("new"));
+        ids.told(2, fingerprint("old"));
+        ids.told(2, fingerprint("new"));
         drop(ids);
         let mut ids = load();
         assert_eq!(ids.vouches(3), 0, "hearsay");
         assert!(!ids.accepts(2, "new", 0), "it has forgotten what it confirmed");
         assert!(ids.accepts(2, "old", 0) && !ids.accepts(2, "new", 0));
-        ids.told(3, print("old"));
+        ids.told(3, fingerprint("old"));
         assert!(ids.accepts(3, "new", 5), "copied");
     }
 
@@ -433,16 +436,24 @@ mod tests {
         let mut ids = load();
         assert!(ids.accepts(2, "new", 0) && ids.accepts(3, "cc", 0));
         assert_eq!(ids.disputed(3, 0), None, "it knows of none");
-        assert_eq!(ids.disputed(3, print("new")), None);
-        assert_eq!(ids.disputed(3, print("old")), Some(2));
-        assert_eq!(ids.disputed(3, print("old")), None, "once is enough");
+        assert_eq!(ids.disputed(3, fingerprint("new")), None);
+        assert_eq!(ids.disputed(3, fingerprint("old")), Some(2));
+        assert_eq!(ids.disputed(3, fingerprint("old")), None, "once is enough");
         assert!(ids.is_strange(2) && !ids.is_strange(3) && ids.vouches(3) == 0);
         drop(ids);
         let mut ids = load();
         assert!(!ids.accepts(2, "new", 0));
-        assert_eq!(ids.vouched(3, print("new")), Some(2), "the leader thinks better of it");
-        assert_eq!(ids.disputed(3, print("old")), Some(2));
+        assert_eq!(
+            ids.vouched(3, fingerprint("new")),
+            Some(2),
+            "the leader thinks better of it"
+        );
+        assert_eq!(ids.disputed(3, fingerprint("old")), Some(2));
         assert!(!ids.accepts(2, "new", 0) && ids.accepts(2, "new", 5), "copied");
-        assert_eq!(ids.disputed(3, print("old")), None, "the leader hasn't heard of it yet");
+        assert_eq!(
+            ids.disputed(3, fingerprint("old")),
+            None,
+            "the leader hasn't heard of it yet"
+        );
     }
 }

@@ -125,7 +125,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Command::Switchover { to, is_forced, done } => self.order_switchover(to.as_deref(), is_forced, done),
             Command::PeerExited(peer, ended) => self.core.leader_exited(peer.0, ended, self.now.boot_ms),
             Command::Drill { dry_run, mut done } => done.send(self.begin_drill(dry_run)),
-            Command::ConfirmFounding { dry_run, mut done } => done.send(self.confirm_founding(dry_run)),
+            Command::ConfirmBootstrap { dry_run, mut done } => done.send(self.confirm_bootstrap(dry_run)),
             Command::Check {
                 part,
                 results,

@@ -59,13 +59,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
             is_same
                 && view.up
                 && (view.eligible || core.priority_of(*id) == 0)
-                && !view.forgetful
+                && !view.unclean_start
                 && self.peers.get(id).is_some_and(|now| now.up)
         };
         [shown.sequenced, shown.durable, shown.committed, shown.applied] == [core.last(); 4]
             && shown.leader.is_some()
             && shown.peers.iter().all(is_settled)
-            && !(shown.forgetful || self.sequencer.full || self.disk_trouble.is_some() || self.halted.is_some())
+            && !(shown.unclean_start || self.sequencer.full || self.disk_trouble.is_some() || self.halted.is_some())
     }
 
     /// Returns the leader to show. A withdrawn node ignores its peers, so it cannot know who leads.
@@ -101,7 +101,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             if let Some(state) = peer.state {
                 view.last_index = state.last_index;
                 view.eligible = state.eligible;
-                view.forgetful = state.forgetful;
+                view.unclean_start = state.forgetful;
                 view.stop_order = state.stop_order;
             }
         }
@@ -148,16 +148,16 @@ impl<D: Disk, M: Meta> Node<D, M> {
             knows_only_gated_vips: core.knows_only_gated_vips(),
             vip_not_before_ms: self.vip_not_before_ms,
             has_settled: core.has_settled(),
-            forgetful: core.is_forgetful(),
+            unclean_start: core.has_unclean_start(),
             alone: core.is_alone(),
             survivor: core.survivor(),
             has_second_replica: core.is_alone() && core.has_second_replica(),
-            awaits_founding: core.last() == 0 && core.data_elsewhere,
-            awaited_for_founding: self.peer_awaited_for_founding(),
+            awaits_bootstrap: core.last() == 0 && core.data_elsewhere,
+            awaited_for_bootstrap: self.peer_awaited_for_bootstrap(),
             durable_alone_ms: core.durable_alone_ms(),
             crashed_together_ms: core.crashed_together_ms(),
             peers: self.peers.clone(),
-            stores: self.store_ids.prints(),
+            stores: self.store_ids.fingerprints(),
             lag: self.lag,
             left_behind: core.left_behind(),
             halted: self.halted.clone(),

@@ -55,7 +55,7 @@ pub struct View {
     /// False for one election timeout after the start, during which no leader gives this node the role.
     pub has_settled: bool,
     /// True from a start after an unclean shutdown until this node has caught up or is elected.
-    pub forgetful: bool,
+    pub unclean_start: bool,
     /// True while this node commits without a quorum, after `holdfast recover --alone`.
     pub alone: bool,
     /// The node on which `holdfast recover --alone` was run, until this replica has recorded that the quorum is back.
@@ -63,15 +63,15 @@ pub struct View {
     /// True if this node is alone and a peer has caught up. The driver then calls `Shared::end_recovery`.
     pub has_second_replica: bool,
     /// True while this store is empty and no file system may be created without an operator's confirmation.
-    pub awaits_founding: bool,
+    pub awaits_bootstrap: bool,
     /// The peer that must show an empty store before this node helps to create a file system.
-    pub awaited_for_founding: Option<NodeId>,
+    pub awaited_for_bootstrap: Option<NodeId>,
     /// When this node took part in an election that the durable logs alone decided. Received entries may be missing.
     pub durable_alone_ms: Option<u64>,
     /// When this node took part in an election after both it and a peer had crashed.
     pub crashed_together_ms: Option<u64>,
     pub peers: BTreeMap<u64, PeerView>,
-    /// The fingerprint of each peer's known store; see `StoreIds::prints`.
+    /// The fingerprint of each peer's known store; see `StoreIds::fingerprints`.
     pub stores: BTreeMap<u64, u64>,
     /// On a follower, how far its log is behind the leader's.
     pub lag: Lag,
@@ -130,7 +130,7 @@ impl View {
             Role::None if self.halted.is_some() => proto::Role::Halted,
             Role::None if self.at_ms == 0 => proto::Role::Starting,
             Role::None if self.candidate => proto::Role::Candidate,
-            Role::None if self.forgetful || self.lag.is_far() => proto::Role::CatchingUp,
+            Role::None if self.unclean_start || self.lag.is_far() => proto::Role::CatchingUp,
             Role::None => proto::Role::Standby,
         }
     }
@@ -157,7 +157,7 @@ pub struct PeerView {
     pub stop_order: u64,
     pub eligible: bool,
     /// True if the peer has not caught up after an unclean shutdown.
-    pub forgetful: bool,
+    pub unclean_start: bool,
     /// How many entries the peer had confirmed as durable but lacked after a restart, and the CLOCK_BOOTTIME at which
     /// that was detected.
     pub forgot: Option<(u64, u64)>,
@@ -169,7 +169,7 @@ pub struct PeerView {
     /// True if the peer and this node have committed different entries at one index, or used one term differently.
     pub has_forked: bool,
     /// True once a handshake has arrived from the peer.
-    pub has_greeted: bool,
+    pub has_handshake: bool,
     /// True if its last handshake showed a file system.
     pub has_data: bool,
     /// The histories whose nodes must stand down, according to the peer's last handshake.

@@ -1,7 +1,7 @@
 //! Inspects and repairs blocks and keys between two batches of the apply worker, when nothing else changes the store.
 //! Snapshots are taken here too, because they need the same pause.
 //!
-//! The applier's names are released ones: `look` compares a block with its checksum, to *mend* is to repair, and
+//! `Applier::look` compares a block with its checksum, and
 //! `RepairOutcome` is the outcome of one repair. `Since` lists what later entries have changed, which a repair must not
 //! overwrite.
 

@@ -180,22 +180,22 @@ impl<O: OldEntries> Core<O> {
     /// Returns true if this node may help to elect a candidate whose log ends at this position. The candidate may be
     /// this node.
     fn may_elect(&self, candidate: Position) -> bool {
-        if (candidate.index == 0 && !self.permits_founding()) || self.is_sync_backlog_full() {
+        if (candidate.index == 0 && !self.permits_bootstrap()) || self.is_sync_backlog_full() {
             return false;
         }
         self.permits(candidate) != Permission::No
     }
 
-    /// Returns true if a node with an empty log may lead, and so create a file system. `node::history::founding` has
+    /// Returns true if a node with an empty log may lead, and so create a file system. `node::history::bootstrap` has
     /// the rules.
-    fn permits_founding(&self) -> bool {
-        !(self.data_elsewhere || self.peer_may_have_data) || (self.may_found && self.is_founding_confirmed())
+    fn permits_bootstrap(&self) -> bool {
+        !(self.data_elsewhere || self.peer_may_have_data) || (self.may_bootstrap && self.is_bootstrap_confirmed())
     }
 
     /// Returns true if an operator has confirmed an empty file system on this node, or on a peer that is present.
-    pub(crate) fn is_founding_confirmed(&self) -> bool {
+    pub(crate) fn is_bootstrap_confirmed(&self) -> bool {
         let is_confirmed = |peer: &Peer| peer.state.is_some_and(|state| state.founding_confirmed);
-        self.founding_confirmed || self.present_peers().any(is_confirmed)
+        self.bootstrap_confirmed || self.present_peers().any(is_confirmed)
     }
 
     /// Applies the rules for an unclean shutdown. A node to which they do not apply gets `Permission::All`.

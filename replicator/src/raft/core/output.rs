@@ -259,7 +259,7 @@ impl<O: OldEntries> Core<O> {
             stage: self.stage.into(),
             tip: self.tip,
             hash: self.fingerprints.hash_at(self.last()),
-            founding_confirmed: self.founding_confirmed,
+            founding_confirmed: self.bootstrap_confirmed,
             // `Node::advertise_stores` fills in the next three and `third_store`. `third` is set below.
             store: 0,
             receiver_store: 0,

@@ -56,13 +56,13 @@ impl<O: OldEntries> Core<O> {
         self.ticks > u64::from(self.config.silent_ticks)
     }
     /// Returns true from a start after an unclean shutdown until this node has caught up or is elected.
-    pub fn is_forgetful(&self) -> bool {
+    pub fn has_unclean_start(&self) -> bool {
         self.unclean_start.is_some()
     }
     /// Returns the end of the log for the clean-stop mark. Returns `None` if the node may still lack entries that it
     /// confirmed before an unclean shutdown, because a graceful stop does not restore them.
     pub fn clean_end(&self) -> Option<LogIndex> {
-        (!self.is_forgetful()).then(|| LogIndex(self.last()))
+        (!self.has_unclean_start()).then(|| LogIndex(self.last()))
     }
     /// Returns when this node first took part in an election that the durable logs alone decided.
     pub fn durable_alone_ms(&self) -> Option<u64> {

@@ -37,7 +37,7 @@ pub(super) async fn eagerly(bind: IpAddr, peer: SocketAddr) -> io::Result<TcpStr
         let mut next = interval(ATTEMPT_EVERY);
         next.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // The first attempt stays open, for a path with a long round trip.
-        let mut time_limit = super::greeting::TIMEOUT;
+        let mut time_limit = super::handshake::TIMEOUT;
         loop {
             tokio::select! {
                 biased;

@@ -2,7 +2,7 @@
 
 use super::reach::{Reach, Reachable};
 use super::tls::Tls;
-use super::{Local, Remote, frames, greeting as rules};
+use super::{Local, Remote, frames, handshake as rules};
 use crate::node::lineage::Lineage;
 use bytes::Bytes;
 use holdfast_proto::stream::Frame;
@@ -27,10 +27,10 @@ pub(crate) fn read(from: &mut &[u8]) -> Option<(Frame, Bytes)> {
 }
 
 fn reach() -> Reachable {
-    let places = [1, 2, 3].map(|peer| (peer, SocketAddr::new(HERE, 7400))).into();
+    let addresses = [1, 2, 3].map(|peer| (peer, SocketAddr::new(HERE, 7400))).into();
     // The settings never change.
     let (_, reach) = watch::channel(Arc::new(Reach {
-        places,
+        addresses,
         tls: Tls::of_nobody(),
         rate_limit: None,
     }));
@@ -54,7 +54,7 @@ fn local() -> Local {
 }
 
 /// Fuzzes the handshake. Only a peer of this cluster may be accepted.
-pub fn greeting(data: &[u8]) {
+pub fn handshake(data: &[u8]) {
     let local = local();
     let mut stream = tokio::io::join(data, Vec::new());
     let caller = rules::Caller {

@@ -1,7 +1,7 @@
 //! Accepts peers' connections and reads what they send.
 
 use super::tls::node_name;
-use super::{Local, ToLoop, describe_error, frames, greeting, parts};
+use super::{Local, ToLoop, describe_error, frames, handshake, parts};
 use crate::id::NodeId;
 use crate::node::PeerEvent;
 use crate::node::lineage::Lineage;
@@ -107,24 +107,24 @@ async fn serve(
 ) -> io::Result<()> {
     super::outgoing::tune(&stream)?;
     let peer_address = stream.peer_addr()?.ip().to_canonical();
-    let greet = async {
+    let shake_hands = async {
         let mut stream = acceptor.accept(BufReader::with_capacity(READ_BYTES, stream)).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|all| all.first());
-        let caller = greeting::Caller {
+        let caller = handshake::Caller {
             name: &certificate.and_then(node_name).unwrap_or_else(|| "nobody".into()),
             key: certificate.map_or(KeyState::Valid, |certificate| {
                 local.reach.now().tls.retired.state(certificate)
             }),
             address: peer_address,
         };
-        let hello = greeting::accept(&mut stream, local, caller).await?;
+        let hello = handshake::accept(&mut stream, local, caller).await?;
         io::Result::Ok((stream, hello))
     };
-    let (stream, hello) = tokio::time::timeout(greeting::TIMEOUT, greet).await??;
+    let (stream, hello) = tokio::time::timeout(handshake::TIMEOUT, shake_hands).await??;
     // The permit limits only handshakes, not established connections.
     drop(permit);
     let from = hello.id;
-    if to_loop.send((NodeId(from), super::handshake(hello))).await.is_err() {
+    if to_loop.send((NodeId(from), handshake(hello))).await.is_err() {
         return Ok(());
     }
     // The peer is reachable, so the outgoing connection to it need not wait for its next attempt.

@@ -6,7 +6,7 @@ mod dial;
 mod frames;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
-mod greeting;
+mod handshake;
 mod incoming;
 mod neighbours;
 mod outgoing;
@@ -71,13 +71,13 @@ pub struct Remote {
 pub(crate) type ToLoop = tokio::sync::mpsc::Sender<(NodeId, PeerEvent)>;
 
 fn handshake(hello: Hello) -> PeerEvent {
-    let standing = hello.standing.unwrap_or_default();
+    let store_state = hello.standing.unwrap_or_default();
     PeerEvent::Handshake(Handshake {
         store_id: hello.store_id,
         joined: LogIndex(hello.joined),
         history: hello.history,
         succeeds: hello.succeeds,
-        tip: standing.tip,
+        tip: store_state.tip,
         timing: Timing {
             lease_ms: hello.lease_ms,
             after_lease_ms: hello.after_lease_ms,

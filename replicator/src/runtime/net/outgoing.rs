@@ -10,7 +10,7 @@
 use super::frames::Batch;
 use super::parts::{self, PART_BYTES};
 use super::reach::Reachable;
-use super::{Local, Remote, ToLoop, describe_error, dial, greeting, pacing};
+use super::{Local, Remote, ToLoop, describe_error, dial, handshake, pacing};
 use crate::id::NodeId;
 use crate::node::PeerEvent;
 use crate::raft::wire::{self, PeerMessage};
@@ -168,8 +168,8 @@ impl Dialer {
         let connector = TlsConnector::from(self.local.reach.now().tls.client.clone());
         let mut stream = connector.connect(name, stream).await?;
         stream.get_mut().1.set_buffer_limit(Some(WRITE_BYTES));
-        let hello = greeting::open(&mut stream, &self.local, &self.remote.name).await?;
-        self.report(super::handshake(hello)).await;
+        let hello = handshake::open(&mut stream, &self.local, &self.remote.name).await?;
+        self.report(handshake(hello)).await;
         Ok(stream)
     }
 
@@ -202,7 +202,7 @@ impl Dialer {
             if let Ok(stream) = dialed
                 && (was_outage || !is_new)
                 && is_stalled()
-                && let Ok(Ok(stream)) = tokio::time::timeout(greeting::TIMEOUT, self.shake_hands(stream)).await
+                && let Ok(Ok(stream)) = tokio::time::timeout(handshake::TIMEOUT, self.shake_hands(stream)).await
             {
                 return stream;
             }
@@ -243,7 +243,7 @@ impl Link {
         loop {
             let destination = self.reach.address(peer);
             let is_eager = boottime_ms() < eager_until_ms;
-            let why = match tokio::time::timeout(greeting::TIMEOUT, dialer.connect(destination, is_eager)).await {
+            let why = match tokio::time::timeout(handshake::TIMEOUT, dialer.connect(destination, is_eager)).await {
                 Ok(Ok(stream)) => {
                     pause = RETRY_FIRST;
                     self.up.set(true);
@@ -260,7 +260,7 @@ impl Link {
                     if is_eager {
                         pause = RETRY_FIRST;
                     }
-                    format!("no answer within {} s", greeting::TIMEOUT.as_secs())
+                    format!("no answer within {} s", handshake::TIMEOUT.as_secs())
                 }
             };
             // Drop everything that was queued for the broken connection.

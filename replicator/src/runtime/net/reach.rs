@@ -13,7 +13,7 @@ use tokio::sync::watch;
 pub struct Reach {
     /// Each peer's listening address, by node number. A missing peer was removed, and no connection to or from it is
     /// made.
-    pub places: BTreeMap<u64, SocketAddr>,
+    pub addresses: BTreeMap<u64, SocketAddr>,
     pub tls: Tls,
     pub rate_limit: Option<RateLimit>,
 }
@@ -21,7 +21,7 @@ pub struct Reach {
 impl Reach {
     /// Returns true if a peer has this address.
     pub(crate) fn is_peer_address(&self, address: IpAddr) -> bool {
-        self.places.values().any(|known| known.ip() == address)
+        self.addresses.values().any(|known| known.ip() == address)
     }
 }
 
@@ -35,18 +35,18 @@ impl Reachable {
     }
 
     pub(crate) fn address(&self, peer: u64) -> Option<SocketAddr> {
-        self.0.borrow().places.get(&peer).copied()
+        self.0.borrow().addresses.get(&peer).copied()
     }
 
     /// Waits until the peer's address differs from `address`. It never completes once the sender is gone.
     pub(crate) async fn moved(&mut self, peer: u64, address: Option<SocketAddr>) {
-        let elsewhere = |reach: &Arc<Reach>| reach.places.get(&peer).copied() != address;
+        let elsewhere = |reach: &Arc<Reach>| reach.addresses.get(&peer).copied() != address;
         self.until(elsewhere).await;
     }
 
     /// Waits until the peer is removed or its address is no longer `from`.
     pub(crate) async fn gone(&mut self, peer: u64, from: IpAddr) {
-        let is_elsewhere = |reach: &Arc<Reach>| reach.places.get(&peer).is_none_or(|known| known.ip() != from);
+        let is_elsewhere = |reach: &Arc<Reach>| reach.addresses.get(&peer).is_none_or(|known| known.ip() != from);
         self.until(is_elsewhere).await;
     }
 
@@ -55,7 +55,7 @@ impl Reachable {
         let reach = self.0.borrow();
         reach
             .rate_limit
-            .is_some_and(|limit| reach.places.get(&peer).is_some_and(|known| known.ip() == limit.peer))
+            .is_some_and(|limit| reach.addresses.get(&peer).is_some_and(|known| known.ip() == limit.peer))
     }
 
     /// Keeps a connection's rate at the current limit. It completes only with an error.

@@ -319,7 +319,7 @@ impl State {
         Ok(self.inodes[&ino].live.is_blank())
     }
 
-    pub(super) fn rot(&mut self, path: &str, offset: u64) -> io::Result<()> {
+    pub(super) fn corrupt(&mut self, path: &str, offset: u64) -> io::Result<()> {
         let ino = self.find(path)?;
         let inode = self.inodes.get_mut(&ino).expect("names lead to inodes");
         let before = inode.live.allocated();

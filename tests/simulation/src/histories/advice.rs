@@ -1,6 +1,6 @@
 //! An operator who does what status advises, on one node at a time.
 //!
-//! The operator exports a store only if status reports stranded writes for it, and never empties a store that is empty.
+//! The operator exports a store only if status reports unshared writes for it, and never empties a store that is empty.
 
 use super::export::{Writes, found_in, writes_of};
 use super::ledger::WRITES_STAY;
@@ -95,7 +95,7 @@ impl Driver<'_> {
             let is_about_active = |conflict: &Conflict| match conflict {
                 Conflict::Obsolete(_) => true,
                 Conflict::Forked(peer) | Conflict::Unrelated(peer) | Conflict::StoreChanged(peer) => peer.0 == active,
-                Conflict::Undecided | Conflict::Stranded { .. } | Conflict::StrandedOnFormer(..) => false,
+                Conflict::Undecided | Conflict::Unshared { .. } | Conflict::UnsharedOnFormer(..) => false,
             };
             let memory = &self.machine(*id).memory;
             let is_refused = matches!(
@@ -108,7 +108,7 @@ impl Driver<'_> {
     }
 
     fn export_if_advised(&mut self, id: u64) -> Writes {
-        let is_about_it = |conflict: &Conflict| matches!(conflict, Conflict::Stranded { holder, .. } if holder.0 == id);
+        let is_about_it = |conflict: &Conflict| matches!(conflict, Conflict::Unshared { holder, .. } if holder.0 == id);
         if !self.conflicts(id).iter().any(is_about_it) {
             return Writes::new();
         }

@@ -340,7 +340,8 @@ impl Driver<'_> {
 
     pub(super) fn confirm(&mut self, id: u64) {
         let (dry_run, done) = (false, Box::new(drop));
-        self.world.daemon(id, Command::ConfirmFounding { dry_run, done }.into());
+        self.world
+            .daemon(id, Command::ConfirmBootstrap { dry_run, done }.into());
     }
 
     fn replace(&mut self, id: u64) {

@@ -29,7 +29,7 @@ type Verdict<T = ()> = Result<T, (&'static str, String)>;
 impl Machine {
     /// Returns true if the replica may differ from the others although its checksums match.
     fn may_be_divergent(&self) -> bool {
-        self.is_tampered || self.rot.is_in_doubt()
+        self.is_tampered || self.corruption.has_unverified()
     }
 }
 
@@ -88,7 +88,7 @@ impl World {
         // From here on, the other promises compare this replica with the model and with the others again.
         if let [id] = suspects[..] {
             let machine = &mut self.machines[id as usize - 1];
-            (machine.is_tampered, machine.rot) = (false, Corrupt::default());
+            (machine.is_tampered, machine.corruption) = (false, Corrupt::default());
         }
         self.await_health()
     }

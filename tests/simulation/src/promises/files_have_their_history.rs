@@ -39,7 +39,7 @@ fn compare(
     replica: &Replica,
     shadow: &mut Shadow,
     order: &OneOrder,
-    (rot, is_failing): (&Corrupt, bool),
+    (corruption, is_failing): (&Corrupt, bool),
 ) -> Option<Result<(), String>> {
     let applied = replica.store.applied().0;
     let comparable = replica.is_redone() && applied >= shadow.index && replica.store.overlay.pending_bytes() == 0;
@@ -47,7 +47,7 @@ fn compare(
         return None;
     }
     shadow.advance(applied, order);
-    let same = look::tree(&replica.store, &shadow.files, rot, is_failing)
+    let same = look::tree(&replica.store, &shadow.files, corruption, is_failing)
         .and_then(|()| look::orphans(&replica.store, &shadow.files));
     Some(same.map_err(|what| format!("n{} at entry {applied}: {what}", replica.id)))
 }
@@ -58,7 +58,7 @@ impl World {
         let Some(replica) = machine.daemon.as_ref().and_then(|daemon| daemon.replica()) else {
             return false;
         };
-        let disk = (&machine.rot, machine.has_faulty_reads);
+        let disk = (&machine.corruption, machine.has_faulty_reads);
         let verdict = compare(
             replica,
             &mut machine.shadow,

@@ -55,13 +55,13 @@ impl World {
             if let Some(why) = replica.halted() {
                 return Err(format!("n{id} has halted: {why}"));
             }
-            let (applied, forgetful) = (replica.store.applied().0, replica.core().is_forgetful());
-            if applied != last || forgetful || !replica.is_redone() {
+            let (applied, unclean_start) = (replica.store.applied().0, replica.core().has_unclean_start());
+            if applied != last || unclean_start || !replica.is_redone() {
                 let active = self.machines[active as usize - 1].replica();
                 let needs = active.is_some_and(|replica| replica.node.view().needs_copy(id));
                 let first = active.map_or(0, |replica| replica.core().first());
                 return Err(format!(
-                    "n{id} has applied {applied} of {last}, its log ends at {}, forgetful {forgetful}; the active node's begins at {first}, needs a copy {needs}",
+                    "n{id} has applied {applied} of {last}, its log ends at {}, forgetful {unclean_start}; the active node's begins at {first}, needs a copy {needs}",
                     replica.core().last()
                 ));
             }
@@ -76,12 +76,12 @@ impl World {
             self.timeline(1).received.at_the_end(),
         );
         self.measure_logs();
-        let mended = self.scrub();
+        let repaired = self.scrub();
         let agree = replicas_agree::at_the_end(&self.machines);
         let judge: &mut Judge = &mut self.judge;
         judge.judge(now_us, "what is durable stays", order);
         judge.judge(now_us, "what is received stays", received);
-        judge.judge(now_us, "rot is mended", mended);
+        judge.judge(now_us, "corruption is repaired", repaired);
         judge.judge(now_us, "replicas agree", agree);
         judge.judge(
             now_us,

@@ -6,6 +6,7 @@ mod alone_ends_once;
 pub mod answers_are_linearizable;
 mod consensus;
 mod copies_end;
+mod corruption_is_not_served;
 mod divergence_is_repaired;
 mod durable_stays;
 mod every_request_ends;
@@ -23,9 +24,9 @@ mod orders_keep_to_their_history;
 mod received_stays;
 mod replicas_agree;
 mod resync_keeps_a_state;
-mod rot_is_not_served;
 mod timeline;
 
+pub use corruption_is_not_served::Corrupt;
 pub use durable_stays::DurableStays;
 pub use every_request_ends::LATE_MS;
 pub use files_have_their_history::Shadow;
@@ -33,7 +34,6 @@ pub use one_order::OneOrder;
 pub use received_stays::ReceivedStays;
 pub use replicas_agree::ReplicasAgree;
 pub use resync_keeps_a_state::StateBefore;
-pub use rot_is_not_served::Corrupt;
 pub use timeline::{ONE_HISTORY, Timeline, on};
 
 use super::world::World;
@@ -89,7 +89,7 @@ impl World {
     /// Checks the promises that must hold after each event.
     pub(crate) fn suspect(&mut self) {
         for machine in &mut self.machines {
-            machine.was_damaged |= machine.is_tampered || machine.has_faulty_reads || !machine.rot.is_empty();
+            machine.was_damaged |= machine.is_tampered || machine.has_faulty_reads || !machine.corruption.is_empty();
         }
         let now_us = self.now_us;
         let held = holds_are_safe::check(&mut self.machines);

@@ -13,9 +13,15 @@ impl World {
             return;
         };
         let verdict = match ino {
-            None => look::tree(&replica.store, sequenced, &machine.rot, machine.has_faulty_reads),
+            None => look::tree(&replica.store, sequenced, &machine.corruption, machine.has_faulty_reads),
             Some(ino) => match sequenced.files.get(&ino) {
-                Some(bytes) => look::file(&replica.store, ino, bytes, &machine.rot, machine.has_faulty_reads),
+                Some(bytes) => look::file(
+                    &replica.store,
+                    ino,
+                    bytes,
+                    &machine.corruption,
+                    machine.has_faulty_reads,
+                ),
                 None => Ok(()),
             },
         };

@@ -59,12 +59,12 @@ impl ReceivedStays {
 
     pub fn look<'a>(&mut self, machines: impl Iterator<Item = &'a Machine>) -> Result<(), String> {
         let replicas = machines.filter_map(Machine::replica);
-        for replica in replicas.filter(|replica| replica.core().is_forgetful()) {
+        for replica in replicas.filter(|replica| replica.core().has_unclean_start()) {
             let Some(decided_ms) = replica.core().durable_alone_ms() else {
                 continue;
             };
             let waited_ms = decided_ms.saturating_sub(replica.began_ms);
-            if waited_ms < timers::FORGETFUL_WAIT_MS {
+            if waited_ms < timers::UNCLEAN_WAIT_MS {
                 return Err(format!(
                     "n{} lets the durable logs alone decide {waited_ms} ms after its start",
                     replica.id

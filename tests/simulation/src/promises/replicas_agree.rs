@@ -21,8 +21,8 @@ impl ReplicasAgree {
         let Ok(found) = part.found else { return Ok(()) };
         // A digest includes the marks of damaged blocks, so it may differ on a replica with corruption.
         let is_digest = found.hash.len() != blake3::OUT_LEN;
-        let may_differ = machine.is_tampered || machine.rot.is_in_doubt();
-        if found.is_damaged() || may_differ || (is_digest && !machine.rot.is_empty()) {
+        let may_differ = machine.is_tampered || machine.corruption.has_unverified();
+        if found.is_damaged() || may_differ || (is_digest && !machine.corruption.is_empty()) {
             return Ok(());
         }
         let (node, known) = self
@@ -59,7 +59,7 @@ pub fn at_the_end(machines: &[Machine]) -> Result<(), String> {
     let mut first = None;
     for machine in machines
         .iter()
-        .filter(|machine| machine.rot.is_empty() && !machine.is_tampered)
+        .filter(|machine| machine.corruption.is_empty() && !machine.is_tampered)
     {
         let Some(replica) = machine.replica() else { continue };
         let hash = look::hash(&replica.store)?;

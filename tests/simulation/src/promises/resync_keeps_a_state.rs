@@ -41,7 +41,7 @@ fn recover_copy(machine: &Machine, seed: u64) -> Result<Option<Recovered>, Store
     disk.crash(seed);
     meta.crash(seed);
     // A recovery refuses a full disk, so the operator makes room first.
-    disk.mend();
+    disk.clear_faults();
     let identity = |disk: &FaultyDisk| Identity::read(disk).map(|identity| identity.expect("it is formatted"));
     let open_kept = |disk: FaultyDisk, meta: SimMeta| Kept::open(disk.clone(), meta, identity(&disk)?);
     let current = open::open_to_read(disk.clone(), meta.clone(), identity(&disk)?);
@@ -126,7 +126,7 @@ fn compare(machine: &Machine, before: &StateBefore, recovered: &Recovered) -> Re
     for store in recovered.view.iter().chain([&recovered.store]) {
         look::all_blocks(store)?;
         if let Some(model) = &before.model {
-            look::tree(store, &model.files, &machine.rot, false)?;
+            look::tree(store, &model.files, &machine.corruption, false)?;
         }
     }
     Ok(())

@@ -100,8 +100,8 @@ impl World {
         let machine = &mut self.machines[id as usize - 1];
         machine.committed = index - 1;
         for ino in written {
-            machine.rot.insert_all_of(ino);
-            machine.rot.doubt(ino);
+            machine.corruption.insert_all_of(ino);
+            machine.corruption.mark_unverified(ino);
         }
     }
 

@@ -118,7 +118,7 @@ impl Replica {
             joined: self.identity.joined,
             history: own.history,
             succeeds: own.succeeds,
-            tip: own.standing.tip,
+            tip: own.store_state.tip,
             timing: self.timing,
         }
     }

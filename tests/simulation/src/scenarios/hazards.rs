@@ -34,7 +34,7 @@ pub fn blocks_are_overwritten_during_their_repair(world: &mut World) {
     // The clients also overwrite parts of blocks, at random times.
     for _ in 0..10 {
         let active = world.expect_recovery();
-        strike(world, Kind::RotUnderWrites, active);
+        strike(world, Kind::CorruptionUnderWrites, active);
         world.run_for(SECOND);
         world.read(active, None);
     }
@@ -57,7 +57,7 @@ pub fn the_log_of_the_active_node_fails(world: &mut World) {
         machine.disk.refuse(disk::Kind::Log, true);
         machine.has_faulty_reads = true;
         world.expect_successor(active);
-        world.disk_is_mended(active, true);
+        world.disk_is_repaired(active, true);
     }
 }
 

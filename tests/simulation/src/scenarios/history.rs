@@ -442,7 +442,7 @@ pub fn empty_nodes_found_a_file_system_only_when_told_to(world: &mut World) {
     let elects = |world: &World| world.any_replica(|replica| replica.core().is_leader());
     let confirm = |world: &mut World| {
         let (dry_run, done) = (false, Box::new(drop));
-        world.daemon(one, Command::ConfirmFounding { dry_run, done }.into());
+        world.daemon(one, Command::ConfirmBootstrap { dry_run, done }.into());
     };
     NODES.into_iter().for_each(|id| world.cut_power(id));
     for id in [one, other] {

@@ -56,14 +56,14 @@ pub fn a_full_node_keeps_its_state_until_the_resync_can_finish(world: &mut World
     let refusal = &world.machines[at].memory.refusal;
     assert!(matches!(refusal, Some(ResyncError::DiskFull { .. })), "{refusal:?}");
 
-    world.machines[at].disk.mend();
+    world.machines[at].disk.clear_faults();
     world.expect_within(FAILOVER_US, "the resync begins", is_resyncing);
     world.machines[at].disk.leave_free(too_little);
     let full_us = world.random.one_of(&[3 * SECOND, BEYOND_PATIENCE_US]);
     world.run_for(full_us);
     assert!(has_kept_state(world, full), "a full disk has ended the kept state");
 
-    world.machines[at].disk.mend();
+    world.machines[at].disk.clear_faults();
     world.clients.quiet = false;
     world.expect_recovery();
 }

@@ -12,7 +12,7 @@ pub const FOR_GOOD: u64 = u64::MAX / 2;
 /// The time allowed for a failover, including a restart, a few split votes and a mount. It is shorter than the wait for
 /// the third node after an unclean shutdown.
 pub const FAILOVER_US: u64 = 9 * SECOND;
-pub const UNCLEAN_WAIT_US: u64 = timers::FORGETFUL_WAIT_MS * 1000;
+pub const UNCLEAN_WAIT_US: u64 = timers::UNCLEAN_WAIT_MS * 1000;
 
 impl World {
     pub(crate) fn replica(&self, id: u64) -> &Replica {
@@ -74,7 +74,7 @@ impl World {
                 let core = machine.replica().map(Replica::core);
                 core.is_some_and(|core| {
                     core.leader() == Some(active)
-                        && !core.is_forgetful()
+                        && !core.has_unclean_start()
                         && (core.is_eligible() || (machine.priority == 0 && core.has_settled()))
                         && core.durable() >= committed
                 })

@@ -31,8 +31,11 @@ pub(super) fn create_sparse_file(world: &mut World, active: u64) -> Ino {
 pub(super) fn corrupt_block(world: &mut World, id: u64, ino: Ino, number: u64) {
     let offset = number * BLOCK + world.random.between(0, BLOCK);
     let machine = &mut world.machines[id as usize - 1];
-    assert!(machine.disk.rot(&data::path(ino), offset), "the block is not on disk");
-    machine.rot.insert(ino);
+    assert!(
+        machine.disk.corrupt(&data::path(ino), offset),
+        "the block is not on disk"
+    );
+    machine.corruption.insert(ino);
 }
 
 /// Each block of a file is corrupted in turn, on any node. The next scrub names that block, and it is repaired.

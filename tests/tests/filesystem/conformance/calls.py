@@ -1,4 +1,4 @@
-"""What system calls answer in the folder that is the first argument, a line each. Run in two folders, on a mount and on
+"""What system calls answer in the directory that is the first argument, a line each. Run in two directories, on a mount and on
 a local file system, the lines must be the same. Nothing here depends on the clock, on inode numbers or on the order of
 names."""
 
@@ -161,11 +161,11 @@ def sticky():
     make("dir/root")
     make("dir/mine")
     os.chown("dir/mine", 1000, 1000)
-    os.mkdir("dir/folder")
+    os.mkdir("dir/directory")
     say("unlink another's", as_user(1001, lambda: os.unlink("dir/mine")))
     say("rename another's", as_user(1001, lambda: os.rename("dir/mine", "dir/x")))
     say("rename over another's", as_user(1001, lambda: (make("dir/theirs"), os.rename("dir/theirs", "dir/mine"))))
-    say("rmdir another's", as_user(1001, lambda: os.rmdir("dir/folder")))
+    say("rmdir another's", as_user(1001, lambda: os.rmdir("dir/directory")))
     say("link another's", as_user(1001, lambda: os.link("dir/root", "dir/linked")))
     say("unlink one's own", as_user(1000, lambda: os.unlink("dir/mine")))
     say("the mode of what is made there", as_user(1000, lambda: (make("dir/new"), mode("dir/new"))[1]))
@@ -823,9 +823,9 @@ for chapter in (
     space_taken,
     known_to_differ,
 ):
-    folder = os.path.join(sys.argv[1], chapter.__name__)
-    os.mkdir(folder)
-    os.chmod(folder, 0o777)
-    os.chdir(folder)
+    directory = os.path.join(sys.argv[1], chapter.__name__)
+    os.mkdir(directory)
+    os.chmod(directory, 0o777)
+    os.chdir(directory)
     chapter()
     os.chdir("/")

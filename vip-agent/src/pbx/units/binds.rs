@@ -124,12 +124,12 @@ impl Binds {
     /// Detaches the dead binds once the node is fenced, or mounts the missing ones while the mount is writable.
     fn reconcile_blocking(&self) -> Vec<(String, Problem)> {
         let mut problems = Vec::new();
-        if self.cluster.mandate().is_fenced && !self.binds_of(|_| true).is_empty() {
+        if self.cluster.role_state().is_fenced && !self.binds_of(|_| true).is_empty() {
             let _changing = self.changing.lock();
             if let Err(error) = detach_dead(&self.replicated()).and_then(|()| self.update_marker()) {
                 warn!(%error, "cannot detach the replicated directories");
             }
-        } else if self.cluster.mandate().is_writable {
+        } else if self.cluster.role_state().is_writable {
             let advice = "Import the directory with `holdfast import --into`, or remove it from `binds`.";
             let failures = self.bind_missing(|_| true).into_iter();
             problems.extend(failures.map(|(unit, what)| (unit, misconfigured(what, advice))));

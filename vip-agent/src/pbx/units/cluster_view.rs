@@ -1,6 +1,6 @@
 //! Shares the state of the cluster between the agent's loop and the units' runners.
 //!
-//! * The *mandate* is the core's summary of what this node's role and the operator's orders allow.
+//! * The *role state* is the core's summary of what this node's role and the operator's orders allow.
 //! * The *records* are values in the register, which the nodes share outside the log
 //!   (`docs/internals/adr/0039-the-register.md`). An example is the version of a unit's data. The daemon sends them
 //!   with its facts. A runner's change goes to the daemon with every report until the facts confirm it.
@@ -11,14 +11,14 @@ use std::sync::Arc;
 use holdfast_health::status::Record;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use vip_agent_core::{Facts, Mandate, Role, UnixMs};
+use vip_agent_core::{Facts, Role, RoleState, UnixMs};
 
 use super::records::Records;
 use crate::clock;
 
 #[derive(Default)]
 pub(crate) struct ClusterView {
-    mandate: watch::Sender<Arc<Mandate>>,
+    role_state: watch::Sender<Arc<RoleState>>,
     state: Mutex<State>,
     /// Signals each change of a record about the data's images, version or upgrade.
     version_changes: watch::Sender<()>,
@@ -62,18 +62,18 @@ impl ClusterView {
     }
 
     /// Call this after each step of the core, before its duties are carried out.
-    pub(crate) fn set_mandate(&self, mandate: Mandate) {
-        if *self.mandate() != mandate {
-            self.mandate.send_replace(mandate.into());
+    pub(crate) fn set_role_state(&self, role_state: RoleState) {
+        if *self.role_state() != role_state {
+            self.role_state.send_replace(role_state.into());
         }
     }
 
-    pub(crate) fn mandate(&self) -> Arc<Mandate> {
-        self.mandate.borrow().clone()
+    pub(crate) fn role_state(&self) -> Arc<RoleState> {
+        self.role_state.borrow().clone()
     }
 
-    pub(crate) fn mandates(&self) -> watch::Receiver<Arc<Mandate>> {
-        self.mandate.subscribe()
+    pub(crate) fn role_states(&self) -> watch::Receiver<Arc<RoleState>> {
+        self.role_state.subscribe()
     }
 
     pub(crate) fn version_changes(&self) -> watch::Receiver<()> {
@@ -100,7 +100,7 @@ impl ClusterView {
     /// Returns when this node became active, if this agent has seen that. Every file that was changed since then has a
     /// later time, even if the clock has been set back.
     pub(super) fn role_began(&self) -> Option<UnixMs> {
-        let began = self.mandate().role_began?;
+        let began = self.role_state().role_began?;
         let now = clock::now();
         Some(UnixMs(
             began.unix.0.min(now.unix.0.saturating_sub(now.boot.0 - began.boot.0)),

@@ -72,8 +72,8 @@ impl Ownership {
         query: impl Fn() -> F,
         runs: impl Fn(&T) -> bool,
     ) -> T {
-        let is_active = self.sandbox.is_some() && self.cluster.mandate().is_active;
-        let in_maintenance = self.cluster.mandate().is_in_maintenance;
+        let is_active = self.sandbox.is_some() && self.cluster.role_state().is_active;
+        let in_maintenance = self.cluster.role_state().is_in_maintenance;
         // During maintenance, an operator may have restarted the unit by hand.
         if is_active && in_maintenance {
             self.with_reclaimer(|reclaimer, cgroup| reclaimer.reclaim(cgroup)).await;

@@ -261,7 +261,7 @@ impl Runner {
             .query_state(|| self.kind.observe(), Observation::is_up)
             .await;
         self.watch_asterisk().await;
-        let is_awaited = unit.cluster.mandate().awaited.contains(&unit.name);
+        let is_awaited = unit.cluster.role_state().awaited.contains(&unit.name);
         if observation.reported.allows_probes(is_awaited) {
             self.probe(&mut observation).await;
         }

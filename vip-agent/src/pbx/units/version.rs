@@ -154,7 +154,7 @@ impl Version {
     fn apply_rules(&self, unit: &str, Reading { installed, data }: &Reading, phase: Phase) -> Option<Change> {
         let mut matched = self.matched.lock();
         let recorded = self.recorded(unit);
-        if !self.cluster.mandate().is_active {
+        if !self.cluster.role_state().is_active {
             matched.clear();
             return None;
         }
@@ -359,7 +359,7 @@ mod tests {
             version.recorded("db")
         };
         assert_eq!(recorded_after("15 data=15", Running), "");
-        version.cluster.set_mandate(vip_agent_core::Mandate {
+        version.cluster.set_role_state(vip_agent_core::RoleState {
             is_active: true,
             ..Default::default()
         });

@@ -21,8 +21,8 @@ impl Problems<'_> {
         let conflicts = local.for_exchange(self.view).conflicts(self.now_ms, answers);
         let lineage = local.handle.lineage();
         let relations = [1, 2, 3].map(|peer| lineage.relation(peer));
-        if let Some(period) = stranded_without_peer(&conflicts, &relations, || lineage.introduction().summary) {
-            self.stranded(own.clone(), "the other side", period);
+        if let Some(period) = unshared_without_peer(&conflicts, &relations, || lineage.introduction().summary) {
+            self.unshared(own.clone(), "the other side", period);
         }
         for conflict in conflicts {
             match conflict {
@@ -61,15 +61,15 @@ impl Problems<'_> {
                     problem.subject = peer;
                     problem.needs_action = !has_leader;
                 }
-                Conflict::Stranded { holder, winner, period } => self.stranded(name(holder), &name(winner), period),
-                Conflict::StrandedOnFormer(node, period) => {
-                    self.stranded(format!("the former machine of {}", name(node)), &own, period);
+                Conflict::Unshared { holder, winner, period } => self.unshared(name(holder), &name(winner), period),
+                Conflict::UnsharedOnFormer(node, period) => {
+                    self.unshared(format!("the former machine of {}", name(node)), &own, period);
                 }
             }
         }
     }
 
-    fn stranded(&mut self, holder: String, winner: &str, period: Period) {
+    fn unshared(&mut self, holder: String, winner: &str, period: Period) {
         let when = when(period, &Clock::read());
         let what = format!("{holder} has acknowledged writes{when} that {winner} lacks");
         let advice = format!(
@@ -83,7 +83,7 @@ impl Problems<'_> {
 
 /// A recovered side that has replaced both nodes of the winner has no peer with which to compare its log. Returns the
 /// period in which such a side has served.
-fn stranded_without_peer(
+fn unshared_without_peer(
     conflicts: &[Conflict],
     relations: &[Relation],
     summary: impl FnOnce() -> Option<Summary>,
@@ -128,12 +128,12 @@ mod tests {
     }
 
     #[test]
-    fn a_recovered_side_that_has_lost_without_a_peer_reports_its_whole_service_as_stranded() {
+    fn a_recovered_side_that_has_lost_without_a_peer_reports_its_whole_service_as_unshared() {
         const SERVED: &[(u64, u64)] = &[(10, 20), (30, 40)];
         let lost = [Conflict::Obsolete("n2".to_owned())];
         let unknown = [Relation::default(); 3];
         assert_eq!(
-            stranded_without_peer(&lost, &unknown, || summary(true, SERVED)),
+            unshared_without_peer(&lost, &unknown, || summary(true, SERVED)),
             Some(Period {
                 from_ms: 10,
                 until_ms: 40
@@ -141,11 +141,11 @@ mod tests {
         );
 
         // The side has not lost, was not recovered, has never served, or can compare its log with a peer's.
-        assert_eq!(stranded_without_peer(&[], &unknown, || summary(true, SERVED)), None);
-        assert_eq!(stranded_without_peer(&lost, &unknown, || summary(false, SERVED)), None);
-        assert_eq!(stranded_without_peer(&lost, &unknown, || summary(true, &[])), None);
+        assert_eq!(unshared_without_peer(&[], &unknown, || summary(true, SERVED)), None);
+        assert_eq!(unshared_without_peer(&lost, &unknown, || summary(false, SERVED)), None);
+        assert_eq!(unshared_without_peer(&lost, &unknown, || summary(true, &[])), None);
         assert_eq!(
-            stranded_without_peer(&lost, &[Relation::Forked], || summary(true, SERVED)),
+            unshared_without_peer(&lost, &[Relation::Forked], || summary(true, SERVED)),
             None
         );
     }

@@ -29,11 +29,11 @@ impl Problems<'_> {
         {
             self.raise(Kind::NodeHalted, format!("halted to protect its data: {why}"));
         }
-        if self.view.awaits_founding && self.view.leader.is_none() {
+        if self.view.awaits_bootstrap && self.view.leader.is_none() {
             let owner = handle.lineage().elsewhere().unwrap_or("the cluster");
             let what = format!("its store is empty, and {owner} had the data, so no new file system is created");
             self.raise(Kind::StoreEmpty, what);
-        } else if let Some(peer) = self.view.awaited_for_founding.filter(|_| self.view.leader.is_none()) {
+        } else if let Some(peer) = self.view.awaited_for_bootstrap.filter(|_| self.view.leader.is_none()) {
             let name = self.sources.local.name_of(peer.0);
             let what = format!("its store is empty, and {name} may have data, so no new file system is created yet");
             let advice = format!(
@@ -93,7 +93,7 @@ impl Problems<'_> {
                     "Enlarge the store's volume or remove other data from it (`df`, `df -i`). The node resumes \
                      automatically. If its log fills up first, it needs a resync.",
                 ),
-                Fault::Mending => (
+                Fault::Recovering => (
                     Kind::DiskSlow,
                     "The node is ready again after 30 seconds without trouble.",
                 ),
@@ -115,7 +115,7 @@ impl Problems<'_> {
             };
             let problem = self.advise(id, what, advice);
             problem.since = unix_ms().saturating_sub(trouble.for_ms);
-            problem.needs_action = trouble.fault != Fault::Mending;
+            problem.needs_action = trouble.fault != Fault::Recovering;
         }
         if self.serves() && self.view.full {
             let what = "new writes fail with \"no space left\": its disk, or that of both standbys, is below the reserve of \
@@ -136,7 +136,7 @@ impl Problems<'_> {
 
     fn unclean_shutdown(&mut self) {
         let (sources, view) = (self.sources, self.view);
-        if view.forgetful {
+        if view.unclean_start {
             let what = "not voting after an unclean shutdown, because it may have lost changes that it had received";
             self.raise(Kind::UncleanShutdown, what);
         }

@@ -123,7 +123,7 @@ pub(super) fn member_at(config: &Config, node: &str, addr: Option<&str>) -> Resu
 pub(super) fn change(config: &Config, member: Member, change: Change) -> anyhow::Result<ChangeAnswer> {
     let asked = async {
         let daemon = Daemon::connect(config.socket.clone()).await?;
-        // Warn about stranded writes, which are acknowledged writes that only this member has. Their alarm ends with
+        // Warn about unshared writes, which are acknowledged writes that only this member has. Their alarm ends with
         // its membership, and the operator may go on to wipe the machine.
         if change != Change::Move {
             let status = daemon.cluster().await?;

@@ -1,10 +1,10 @@
 use super::*;
 use holdfast_storage::types::Term;
 
-fn at(stage: Stage) -> Standing {
-    Standing {
+fn at(stage: Stage) -> StoreState {
+    StoreState {
         stage: stage.into(),
-        ..Standing::default()
+        ..StoreState::default()
     }
 }
 
@@ -17,7 +17,7 @@ fn tick(lineage: &Lineage, stage: Stage, boot_ms: u64) {
             stage,
             ..Own::default()
         },
-        standing: at(stage),
+        store_state: at(stage),
         now: Moment { boot_ms, unix_ms: 0 },
         served_ago_ms: None,
     });
@@ -73,7 +73,7 @@ fn service_is_not_taken_from_a_peer_with_another_clock() {
         let lineage = Lineage::new(7, Vec::new());
         lineage.update(Update {
             own: own(&[(1, 1, 70, 5)]),
-            standing: at(Stage::Quorum),
+            store_state: at(Stage::Quorum),
             now: Moment {
                 boot_ms: 0,
                 unix_ms: 100_000,
@@ -148,7 +148,7 @@ fn one_peer_that_has_seen_no_break_saves_the_quorum() {
 fn old_node(since_term: u64, obsolete: bool) -> Introduction {
     Introduction {
         history: 5,
-        standing: Standing {
+        store_state: StoreState {
             quorum_since_term: since_term,
             quorum_serves: !obsolete,
             obsolete,
@@ -165,7 +165,7 @@ fn a_lone_node_waits_for_a_quorum_only_while_none_of_its_nodes_has_stood_down() 
         (lone.origin.replaced.history, lone.origin.replaced.last_term) = (5, Term(4));
         let without_leader = |obsolete| {
             let mut node = old_node(4, obsolete);
-            node.standing.quorum_serves = false;
+            node.store_state.quorum_serves = false;
             node
         };
         lone.meet(2, "n2", &without_leader(false), 0);
@@ -214,7 +214,7 @@ fn of_two_serving_quorums_exactly_one_is_told_to_stand_down() {
         let recovered = Lineage::new(6, vec![5]);
         recovered.restore(1, BTreeMap::new(), service(6, 50_000, 51_000));
         tick(&recovered, Stage::Quorum, 0);
-        recovered.state().standing.quorum_serves = true;
+        recovered.state().store_state.quorum_serves = true;
         recovered.state().now.unix_ms = 100_000;
         for from_ms in starts_ms {
             let mut caller = old_node(4, false);

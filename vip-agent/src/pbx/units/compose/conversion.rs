@@ -49,8 +49,8 @@ pub(super) struct Conversion {
     /// The work of each container whose creation was seen, by its id.
     work: BTreeMap<String, Work>,
     converters: BTreeSet<String>,
-    /// The `Mandate::epoch` in which this agent saw the conversion begin. The epoch changes whenever another node or a
-    /// restore may have changed the data.
+    /// The `RoleState::epoch` in which this agent saw the conversion begin. The epoch changes whenever another node or
+    /// a restore may have changed the data.
     began_in: Option<u64>,
 }
 

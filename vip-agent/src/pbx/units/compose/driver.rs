@@ -114,7 +114,7 @@ impl Driver {
 
     /// Runs until the handle is dropped.
     pub(super) async fn run(mut self) {
-        let mut mandates = self.cluster.mandates();
+        let mut role_states = self.cluster.role_states();
         let mut input = Input::Tick;
         loop {
             let timer = OptionFuture::from(self.feed(input).map(|at| self.host.sleep_until(at)));
@@ -129,7 +129,7 @@ impl Driver {
                     self.cancels.remove(&number);
                     Input::Answer(number, answer)
                 }),
-                Ok(()) = mandates.changed() => Input::Tick,
+                Ok(()) = role_states.changed() => Input::Tick,
                 Some(()) = timer => Input::Tick,
             };
             // An answer may be the end of the stream of events, so the owner gets the queued events first.
@@ -175,11 +175,11 @@ impl Driver {
         let mut inputs = VecDeque::from([input]);
         let mut wake = None;
         while let Some(input) = inputs.pop_front() {
-            let mandate = self.cluster.mandate();
+            let role_state = self.cluster.role_state();
             let settings = self.settings.clone();
             let mut step = Step {
                 now: self.host.now(),
-                mandate: &mandate,
+                role_state: &role_state,
                 settings: &settings,
                 records: self.cluster.records(),
                 effects: Vec::new(),

@@ -129,7 +129,7 @@ impl Compose {
     /// Returns true if the PBX should be stopped, but a stop would interrupt a vendor's script.
     pub(crate) async fn is_script_at_work(&self) -> bool {
         // Only a stop can wait for a script. A hold or a kill must not even wait for the task's answer.
-        self.cluster.mandate().goal == Goal::Stop
+        self.cluster.role_state().goal == Goal::Stop
             && matches!(self.ask(Command::IsScriptAtWork).await, Ok(Reply::IsScriptAtWork(true)))
     }
 

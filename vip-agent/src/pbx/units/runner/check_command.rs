@@ -25,7 +25,7 @@ impl Runner {
         let mut has_failed = false;
         loop {
             tokio::time::sleep(TICK).await;
-            if !self.unit.cluster.mandate().has_role {
+            if !self.unit.cluster.role_state().has_role {
                 report(Vec::new());
             }
             if !self.is_healthy.load(Ordering::Relaxed) {

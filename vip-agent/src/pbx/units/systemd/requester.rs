@@ -2,8 +2,8 @@
 //! skips the start (see `permit`). systemd does not report the requester, so it is inferred from the running
 //! `systemctl` commands and the state of the machine.
 //!
-//! It matters when an operator has stopped the unit. `Mandate::refuses_start` then refuses an automatic start, as by a
-//! boot or a package, and allows one that somebody has asked for.
+//! It matters when an operator has stopped the unit. `RoleState::refuses_start` then refuses an automatic start, as by
+//! a boot or a package, and allows one that somebody has asked for.
 
 use vip_agent_core::Requester;
 

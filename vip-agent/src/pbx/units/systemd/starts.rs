@@ -28,9 +28,9 @@ impl Service {
     /// Withdraws the permit whenever the role or an order forbids starts. It never grants one.
     async fn withdraw_permits(&self) {
         let permit = &self.systemd.permit;
-        let mut mandates = self.unit.cluster.mandates();
-        mandates.mark_changed();
-        while mandates.changed().await.is_ok() {
+        let mut role_states = self.unit.cluster.role_states();
+        role_states.mark_changed();
+        while role_states.changed().await.is_ok() {
             if let Err(error) = permit.set(|| self.may_have_permit() && permit.file().exists()) {
                 warn!(unit = self.unit.name, %error, "cannot withdraw its permit");
             }
@@ -73,10 +73,10 @@ impl Service {
         if requester == Requester::Agent && self.systemd.permit.file().exists() {
             return Ok(());
         }
-        let mut mandates = unit.cluster.mandates();
-        let role_known = mandates.wait_for(|mandate| mandate.starts != Starts::Unknown);
+        let mut role_states = unit.cluster.role_states();
+        let role_known = role_states.wait_for(|role_state| role_state.starts != Starts::Unknown);
         drop(tokio::time::timeout(ROLE_KNOWN_WITHIN, role_known).await);
-        if let Some(why) = unit.cluster.mandate().refuses_start(&unit.name, requester) {
+        if let Some(why) = unit.cluster.role_state().refuses_start(&unit.name, requester) {
             return Err(Error::unhealthy(why));
         }
         unit.binds.prepare(&unit.name).await?;
@@ -99,6 +99,6 @@ impl Service {
     }
 
     fn may_have_permit(&self) -> bool {
-        self.unit.cluster.mandate().starts != Starts::Forbidden
+        self.unit.cluster.role_state().starts != Starts::Forbidden
     }
 }

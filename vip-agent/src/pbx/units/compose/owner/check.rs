@@ -59,7 +59,7 @@ impl Owner {
             self.await_missed_events(step, since)?;
         }
         // `take` clears the flag whatever the result is, so such a start is reported at most once.
-        Ok((std::mem::take(&mut self.events.has_killed_foreign_start) && step.mandate.goal == Goal::Kill) || runs)
+        Ok((std::mem::take(&mut self.events.has_killed_foreign_start) && step.role_state.goal == Goal::Kill) || runs)
     }
 
     /// Returns true if a stop would interrupt an upgrade script of the PBX's vendor. Such a script runs containers
@@ -72,7 +72,7 @@ impl Owner {
     ///    after somebody else has last created or started a container.
     pub(super) fn is_script_at_work(&mut self, step: &mut Step<'_>, since: Since) -> Poll<bool> {
         // Only a graceful stop waits for a script, and the goal may have changed since this command arrived.
-        if step.mandate.goal != Goal::Stop {
+        if step.role_state.goal != Goal::Stop {
             return Ok(false);
         }
         let containers = self.containers_urgently(step, since)?;

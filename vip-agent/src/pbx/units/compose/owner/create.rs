@@ -84,7 +84,7 @@ impl Owner {
             let Some(group) = groups.first() else { return Ok(()) };
             // Create nothing during an unfinished upgrade, because the PBX's upgrade script may be using the same
             // container names.
-            if step.mandate.is_active && self.is_data_in_doubt(step, since)? {
+            if step.role_state.is_active && self.is_data_in_doubt(step, since)? {
                 return Ok(());
             }
             // Compose fails if a container changes that it is replacing.
@@ -96,7 +96,7 @@ impl Owner {
             };
             wait_until(!self.ledger.under_way.keys().any(changes_containers))?;
             // The active node keeps the directory that its PBX has been using, as Compose does.
-            if step.mandate.is_standby {
+            if step.role_state.is_standby {
                 self.remove_outdated_volumes(step, project, since)?;
             }
             self.free_names(step, project, group, since)?;
@@ -251,7 +251,7 @@ impl Owner {
             overrides["pull_policy"] = json!("never");
             overrides["labels"][IMAGE_LABEL] = json!(reference);
         }
-        if step.mandate.is_standby && !service.device_volumes.is_empty() {
+        if step.role_state.is_standby && !service.device_volumes.is_empty() {
             // Docker would mount these volumes to fill them from the image, but a standby's mount shows no files.
             overrides["volumes"] = Value::from_iter(service.device_volumes.iter().map(|volume| {
                 json!({

@@ -164,7 +164,7 @@ impl Owner {
         let Some((container, action, is_foreign)) = self.note_event(step, event) else {
             return;
         };
-        if action == Action::Start && step.mandate.goal == Goal::Kill {
+        if action == Action::Start && step.role_state.goal == Goal::Kill {
             self.events.has_killed_foreign_start |= is_foreign;
             step.effects.push(Effect::Kill(vec![container.id]));
         } else if is_foreign && matches!(action, Action::Create | Action::Start) {
@@ -246,7 +246,7 @@ impl Owner {
         // The events do not matter while the agent itself starts or stops containers, or the PBX is to be down or
         // frozen.
         let events_matter =
-            self.handover.passive_since.is_some() && matches!(step.mandate.goal, Goal::Run | Goal::Leave);
+            self.handover.passive_since.is_some() && matches!(step.role_state.goal, Goal::Run | Goal::Leave);
         wait_until(
             have_arrived || !events_matter || self.outage().is_some() || step.has_passed(since.at, ANSWER_WITHIN),
         )
@@ -272,7 +272,7 @@ impl Owner {
                 .under_way
                 .keys()
                 .any(|call| matches!(call, Call::Docker(Request::Stop(..))));
-        self.handover.passive_since = match step.mandate.goal {
+        self.handover.passive_since = match step.role_state.goal {
             _ if is_acting => None,
             Goal::Stop | Goal::Kill => None,
             Goal::Run => self.handover.passive_since.or(Some(step.now.unix.0 + 1)),

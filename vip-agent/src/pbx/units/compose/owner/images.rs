@@ -150,7 +150,7 @@ impl Owner {
 
     /// Compares the containers' images with the record, if that is due or there are arrivals.
     pub(super) fn poll_images(&mut self, step: &mut Step<'_>) {
-        if step.mandate.goal == Goal::Kill {
+        if step.role_state.goal == Goal::Kill {
             self.images.arrivals.clear();
             self.images.due = None;
         }
@@ -191,7 +191,7 @@ impl Owner {
     /// Ends the arrivals that may not run on the data, and records the images of the containers that run.
     fn compare_with_record(&mut self, step: &mut Step<'_>, since: Since) -> Poll {
         // A new agent does not know the records yet.
-        super::wait_until(step.mandate.has_role)?;
+        super::wait_until(step.role_state.has_role)?;
         let (containers, started) = (self.listed(step, since)?, self.supervised(step)?);
         let arrivals = Vec::from_iter(
             containers
@@ -261,7 +261,7 @@ impl Owner {
         since: Since,
     ) -> Poll {
         if !step.is_upgrading() {
-            self.images.conversion.begin(step.mandate.epoch);
+            self.images.conversion.begin(step.role_state.epoch);
         }
         converters
             .iter()
@@ -284,11 +284,11 @@ impl Owner {
                 .any(|(name, pin)| old.previous.get(name) == Some(&pin.content));
             let is_outdated = pins.files.is_superseded(&files.digest);
             if has_changed && (is_rollback || !is_outdated) {
-                pins.files.upgrade(&files.digest, &step.mandate.node);
+                pins.files.upgrade(&files.digest, &step.role_state.node);
                 self.images.had_current_files = Some(pins.changed_unix_ms);
             } else if !is_outdated {
                 // The vendor's script writes its file before the services start, and a failover may come between.
-                pins.files.add(&files.digest, &step.mandate.node);
+                pins.files.add(&files.digest, &step.role_state.node);
             }
         }
         let key = Record::Upgrade(step.unit()).to_string();
@@ -313,7 +313,7 @@ impl Owner {
     fn data(&self, step: &Step<'_>) -> Data {
         match step.is_upgrading() {
             false => Data::Known,
-            true if self.images.conversion.has_succeeded(step.mandate.epoch) => Data::Converted,
+            true if self.images.conversion.has_succeeded(step.role_state.epoch) => Data::Converted,
             true => Data::InDoubt,
         }
     }
@@ -334,7 +334,7 @@ impl Owner {
                 continue;
             };
             let pin = Pin::new(recorded.name.clone(), image);
-            let is_operators = container.definition.is_none() && !step.mandate.is_standby;
+            let is_operators = container.definition.is_none() && !step.role_state.is_standby;
             let is_other_image = pin.content != recorded.content && !is_operators;
             if is_other_image || !pins.admits(self.data(step), &pin) {
                 wrong.push(Request::Remove(container.id.clone()));

@@ -88,7 +88,7 @@ pub(super) struct Launches {
 
 /// Returns true for a service that somebody has stopped, and for one that would wait for such a service.
 pub(super) fn is_kept_stopped(step: &Step<'_>, project: &Project, name: &str) -> bool {
-    !step.mandate.stops.is_empty()
+    !step.role_state.stops.is_empty()
         && (step.is_stopped(name)
             || project
                 .critical_dependencies(name)
@@ -204,7 +204,7 @@ impl Owner {
                 self.launches.stages.remove(name);
                 return Ok(());
             }
-            wait_until(matches!(step.mandate.goal, Goal::Run | Goal::Leave))?;
+            wait_until(matches!(step.role_state.goal, Goal::Run | Goal::Leave))?;
             launch.phase = catch_failure(self.next_phase(step, name, launch))?.unwrap_or_else(|failure| {
                 warn!(unit = step.unit(), "starting service {name}: {}", failure.why);
                 self.launches

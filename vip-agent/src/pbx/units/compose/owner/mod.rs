@@ -1,7 +1,7 @@
 //! The *owner* of a Compose project makes all decisions about it. It is a state machine without I/O: each step takes a
 //! command, an event or an answer, and returns calls, replies and changed records. The *core* (`vip_agent_core`)
-//! supervises all units, and its decisions arrive here as commands. Its *mandate*, which sums up this node's role and
-//! the operator's orders, comes with each step. A *record* is a value that the nodes share through the register.
+//! supervises all units, and its decisions arrive here as commands. Its *role state*, which sums up this node's role
+//! and the operator's orders, comes with each step. A *record* is a value that the nodes share through the register.
 //!
 //! The owner keeps these rules:
 //!
@@ -54,7 +54,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_config::Unit;
-use vip_agent_core::{BootMs, Check, Intervention, Mandate, Now};
+use vip_agent_core::{BootMs, Check, Intervention, Now, RoleState};
 
 pub(crate) use self::launch::Mode;
 use self::ledger::{Ledger, Since};
@@ -137,7 +137,7 @@ pub(super) enum Reply {
 }
 
 pub(super) enum Input {
-    /// Time has passed, or the mandate has changed.
+    /// Time has passed, or the role state has changed.
     Tick,
     /// A command with a number, which its `Effect::Reply` repeats.
     Command(u64, Command),
@@ -163,7 +163,7 @@ pub(super) enum Effect {
 /// What one step is given, and what it returns.
 pub(super) struct Step<'a> {
     pub now: Now,
-    pub mandate: &'a Mandate,
+    pub role_state: &'a RoleState,
     pub settings: &'a Settings,
     pub records: Records,
     pub effects: Vec<Effect>,
@@ -197,7 +197,7 @@ impl<'a> Step<'a> {
 
     /// Returns true if somebody has stopped this service, and that stop is still in force.
     fn is_stopped(&self, service: &str) -> bool {
-        self.mandate.stops.contains(&format!("{}/{service}", self.unit()))
+        self.role_state.stops.contains(&format!("{}/{service}", self.unit()))
     }
 }
 

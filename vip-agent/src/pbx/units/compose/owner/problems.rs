@@ -55,7 +55,7 @@ impl Owner {
                 format!("Save its contents, then run {commands} here."),
             ));
         }
-        if step.mandate.is_active {
+        if step.role_state.is_active {
             let listed = self.handover.containers.clone().unwrap_or_default();
             let running = Vec::from_iter(
                 listed

@@ -53,8 +53,8 @@ impl Owner {
     /// maintenance, so only an attempt that has failed is repeated then. During an unfinished upgrade, no image is the
     /// right one.
     fn preparable(&self, step: &Step<'_>) -> Option<Arc<Project>> {
-        let is_free = step.mandate.is_standby
-            && (!step.mandate.is_in_maintenance || self.standby.failures.contains_key(&true))
+        let is_free = step.role_state.is_standby
+            && (!step.role_state.is_in_maintenance || self.standby.failures.contains_key(&true))
             && !step.is_upgrading()
             && self.outage().is_none();
         self.file
@@ -127,7 +127,7 @@ impl Owner {
     /// Returns why this standby could not create a critical container. Docker lists an image whose layers it lacks or
     /// could not unpack, so an image without a container is tried.
     pub(super) fn why_cannot_create(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Option<String>> {
-        if !step.mandate.is_standby {
+        if !step.role_state.is_standby {
             self.standby = Readiness::default();
             return Ok(None);
         }

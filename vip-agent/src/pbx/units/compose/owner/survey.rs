@@ -120,7 +120,7 @@ impl Owner {
             });
         }
         // The comparison with the active node reports what only a standby lacks.
-        if let Some(name) = lacking.filter(|_| step.mandate.is_active) {
+        if let Some(name) = lacking.filter(|_| step.role_state.is_active) {
             let what = format!(
                 "unit {} could not be started again, because this node lacks its image {name}",
                 step.unit()

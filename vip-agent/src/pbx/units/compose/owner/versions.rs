@@ -72,7 +72,7 @@ impl Owner {
                 docker_socket: step.settings.socket.clone(),
             });
         }
-        if step.mandate.is_active {
+        if step.role_state.is_active {
             found.versions.extend(self.recorded_versions(step, &pins));
             if !is_upgrading {
                 found.problems.extend(self.report_refusal(step, &pins));
@@ -105,7 +105,7 @@ impl Owner {
     fn move_tag(&mut self, step: &mut Step<'_>, pin: &Pin, id: &str, since: Since) -> Poll {
         let named: Option<Image> = self.docker(step, Request::Image(pin.name.clone()), since)?;
         let is_previous = |named: Image| {
-            step.mandate.is_standby
+            step.role_state.is_standby
                 && self
                     .pins(step)
                     .other
@@ -180,8 +180,8 @@ impl Owner {
             .is_current(&digest, self.images.had_current_files == Some(pins.changed_unix_ms));
         self.images.had_current_files = is_current.then_some(pins.changed_unix_ms);
         // A node that has yet to confirm its copy of the register could overwrite a newer record.
-        if is_current && step.mandate.is_confirmed && self.file.error.is_none() {
-            pins.files.add(&digest, &step.mandate.node);
+        if is_current && step.role_state.is_confirmed && self.file.error.is_none() {
+            pins.files.add(&digest, &step.role_state.node);
             self.record_pins(step, pins);
         }
         is_current
@@ -285,7 +285,7 @@ impl Owner {
         // The file was either edited after the last change of the images, or has missed that change.
         let is_edit = has_current_files && self.file.files.edited_unix_ms > pins.changed_unix_ms;
         let holder = Some(pins.files.node.as_str())
-            .filter(|node| !node.is_empty() && *node != step.mandate.node)
+            .filter(|node| !node.is_empty() && *node != step.role_state.node)
             .unwrap_or("a node that has the right one");
         let advice = match (is_edit, lacking_image.as_str()) {
             (false, _) => format!(
@@ -304,7 +304,7 @@ impl Owner {
             .push(Problem::new(Kind::VersionDiffers, what).advise(advice));
         let mut accepted = Pins::clone(&pins);
         accepted.change_to(services, step.now.unix.0);
-        accepted.files.upgrade(&self.file.files.digest, &step.mandate.node);
+        accepted.files.upgrade(&self.file.files.digest, &step.role_state.node);
         found.versions.push(DataVersion {
             is_edit,
             lacking_image,

@@ -283,7 +283,7 @@ impl Owner {
     /// Keeps the containers of the project. Their labels identify them even if the file cannot be read.
     pub(super) fn select(&self, step: &Step<'_>, mut containers: Vec<Container>) -> Vec<Container> {
         let config = &step.settings.compose;
-        let started = self.handover.started.as_ref().filter(|_| !step.mandate.is_standby);
+        let started = self.handover.started.as_ref().filter(|_| !step.role_state.is_standby);
         let name = (config.project.as_ref()).or(started.or(self.file.project.as_ref()).map(|project| &project.name));
         let mut projects = BTreeSet::from_iter(name.cloned());
         if config.project.is_none() {

@@ -103,7 +103,7 @@ impl Agent {
             self.cluster.update_records(facts);
         }
         let duties = self.core.step(self.machine.now(), event);
-        self.cluster.set_mandate(self.core.mandate());
+        self.cluster.set_role_state(self.core.role_state());
         for duty in duties {
             let Duty::Unit { unit, job, verb } = duty else { continue };
             let compose = self.compose.clone();

@@ -215,6 +215,6 @@ async fn a_slow_list_delays_neither_a_graceful_stop_nor_a_kill_for_long() {
                 "{name}"
             );
         }
-        assert!(is_graceful || world.agent(0).core.mandate().is_fenced);
+        assert!(is_graceful || world.agent(0).core.role_state().is_fenced);
     }
 }

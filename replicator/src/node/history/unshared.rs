@@ -1,4 +1,4 @@
-//! Finds *stranded* writes. When two sides with different data meet, these are the writes that only the losing side
+//! Finds *unshared* writes. When two sides with different data meet, these are the writes that only the losing side
 //! has. An operator can save them before its store is emptied (docs/internals/adr/0044-one-history.md).
 //!
 //! The search compares the two ancestries, which list the range of entries in each section of a term. Where the

@@ -1,20 +1,20 @@
 //! Keeps this node within one history of the file system (docs/internals/adr/0044-one-history.md). It connects the node
 //! to `Lineage`, which has the state.
 //!
-//! - The node reports its *standing*: its stage after a forced recovery, its newest entries and whether it serves.
+//! - The node reports its *store state*: its stage after a forced recovery, its newest entries and whether it serves.
 //! - It *stands down*, which means that it leaves the cluster, when another history has superseded its own.
 //! - It ignores a peer whose store conflicts with its own, for example after a fork (see `relation`).
 
 use super::lineage::Update;
 use super::relation::{Own, Relation, Report};
 use super::service::Moment;
-use super::{span, stranded};
+use super::{span, unshared};
 use crate::id::NodeId;
 use crate::node::Node;
 use crate::node::role::Role;
 use crate::raft::fingerprints;
 use crate::raft::wire::PeerMessage;
-use holdfast_proto::history::{EntryHash, Span, Stage, Standing};
+use holdfast_proto::history::{EntryHash, Span, Stage, Standing as StoreState};
 use holdfast_proto::stream::NodeState;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
@@ -40,7 +40,7 @@ pub(in crate::node) struct OwnStore {
 impl<D: Disk, M: Meta> Node<D, M> {
     /// Passes this node's current state to the core and to `Lineage`, which report it to the peers. The node calls this
     /// at its start and at each tick.
-    pub(in crate::node) fn update_standing(&mut self) {
+    pub(in crate::node) fn update_store_state(&mut self) {
         let now_ms = self.now.boot_ms;
         // The stage follows from the recovery mark and the record of `holdfast recover --alone`.
         let stage = match (
@@ -65,7 +65,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let quorum_start = self.shared.store.first_entry_since(Term(quorum_since_term));
         // A store without a checkpoint knows no history until redo, but its peers must not take it for empty.
         let unapplied = (history == 0 && core.last() > 0).then(Span::default);
-        let standing = Standing {
+        let store_state = StoreState {
             stage: stage.into(),
             tip: tip.or(unapplied),
             served_ms: self.serving_since_ms.map_or(0, |since_ms| now_ms - since_ms + 1),
@@ -73,7 +73,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             quorum_start: quorum_start.map(span::encode),
             quorum_serves: !self.withdrawn && core.has_live_leader(now_ms) && quorum_start.is_some(),
             known_joined: self.store_ids.joined().collect(),
-            ..Standing::default()
+            ..StoreState::default()
         };
         let serves = !self.withdrawn && core.has_live_leader(now_ms);
         let logged = &core.fingerprints.ancestry;
@@ -90,10 +90,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let heard_ms = if core.is_leader() { now_ms } else { core.leader_heard_ms };
         lineage.update(Update {
             own,
-            standing,
+            store_state,
             now: Moment {
                 boot_ms: now_ms,
-                unix_ms: stranded::unix_ms(self.now.wall),
+                unix_ms: unshared::unix_ms(self.now.wall),
             },
             served_ago_ms: serves.then(|| now_ms.saturating_sub(heard_ms)),
         });
@@ -144,7 +144,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// Acts on the relation with each peer, and copies it into the view. Other threads change the relations too, in
     /// handshakes and in the exchange of status.
     pub(in crate::node) fn act_on_relations(&mut self) {
-        let stores = self.store_ids.prints();
+        let stores = self.store_ids.fingerprints();
         for peer in Vec::from_iter(self.peers.keys().copied()) {
             let record = self.shared.lineage.record(peer);
             let is_lasting_conflict = record.relation.is_lasting_conflict();

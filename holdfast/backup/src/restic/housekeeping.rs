@@ -43,7 +43,7 @@ pub(crate) enum Occasion {
     Operator,
 }
 
-pub(crate) struct Upkeep<'a> {
+pub(crate) struct Housekeeping<'a> {
     repository: &'a Repository,
     records: Records,
     cluster: String,
@@ -77,7 +77,7 @@ impl Round {
     }
 }
 
-impl<'a> Upkeep<'a> {
+impl<'a> Housekeeping<'a> {
     pub(crate) fn new(repository: &'a Repository, status: ClusterStatus, target: &Target) -> Result<Self> {
         let (cluster, file_system) = host_and_file_system(&status, None);
         Ok(Self {

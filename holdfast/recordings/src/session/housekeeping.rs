@@ -41,7 +41,7 @@ const SEAL_MS: u64 = 3000;
 const RETRY_MS: u64 = 3000;
 /// The release af2807b queued its deletions under this prefix. A scan removes those keys.
 const DUE: &[u8] = b"mrec/due/";
-/// The limit on files that wait in `Upkeep::later`. A later scan finds the others.
+/// The limit on files that wait in `Housekeeping::later`. A later scan finds the others.
 const LATER_MAX: usize = 100_000;
 /// The free space is unknown for a moment after a takeover, so the disks count as full only after this long.
 const FULL_FOR_MS: u64 = 3000;
@@ -70,7 +70,7 @@ enum Scan {
     Wanted,
 }
 
-pub(crate) struct Upkeep {
+pub(crate) struct Housekeeping {
     session: Arc<Session>,
     settings: Settings,
     scan: Scan,
@@ -87,7 +87,7 @@ pub(crate) struct Upkeep {
     renames: Renames,
 }
 
-impl Upkeep {
+impl Housekeeping {
     pub(crate) fn new(session: Arc<Session>) -> Self {
         Self {
             session,

@@ -1,4 +1,4 @@
-//! Decides whether nodes with empty stores may create a file system, which is called *founding*
+//! Decides whether nodes with empty stores may create a file system, which is called the *bootstrap*
 //! (docs/internals/adr/0044-one-history.md).
 //!
 //! 1. They do so without a confirmation only if none of them has ever known a file system, and each has found both
@@ -19,7 +19,7 @@ use holdfast_storage::meta::Meta;
 const START_TOGETHER_MS: u64 = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FoundingError {
+pub enum BootstrapError {
     #[error("this node's store is not empty")]
     NotEmpty,
     #[error(
@@ -32,11 +32,11 @@ pub enum FoundingError {
 
 impl<D: Disk, M: Meta> Node<D, M> {
     /// Returns the reason why no confirmation can count on this node, if there is one.
-    fn founding_obstacle(&self) -> Option<FoundingError> {
+    fn bootstrap_obstacle(&self) -> Option<BootstrapError> {
         let has_data = self.peers.iter().find(|(_, peer)| peer.up && peer.has_data);
         match has_data {
-            _ if self.core.last() > 0 => Some(FoundingError::NotEmpty),
-            Some((id, _)) => Some(FoundingError::DataElsewhere(self.name(NodeId(*id)))),
+            _ if self.core.last() > 0 => Some(BootstrapError::NotEmpty),
+            Some((id, _)) => Some(BootstrapError::DataElsewhere(self.name(NodeId(*id)))),
             None => None,
         }
     }
@@ -46,13 +46,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let is_empty = |id: &NodeId| {
             self.peers
                 .get(&id.0)
-                .is_some_and(|peer| peer.has_greeted && !peer.has_data)
+                .is_some_and(|peer| peer.has_handshake && !peer.has_data)
         };
         self.config.peers().find(|id| !is_empty(id))
     }
 
     /// Returns the peer whose absence alone keeps a new cluster from creating its file system.
-    pub(in crate::node) fn peer_awaited_for_founding(&self) -> Option<NodeId> {
+    pub(in crate::node) fn peer_awaited_for_bootstrap(&self) -> Option<NodeId> {
         let has_quorum = self.peers.values().any(|peer| peer.up);
         let is_overdue = self.now.boot_ms >= self.started_ms + START_TOGETHER_MS;
         self.peer_that_may_have_data()
@@ -60,9 +60,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
     }
 
     /// Records the operator's confirmation (rule 2). With `dry_run`, it only checks.
-    pub(in crate::node) fn confirm_founding(&mut self, dry_run: bool) -> Result<(), FoundingError> {
-        self.founding_obstacle().map_or(Ok(()), Err)?;
-        self.founding_confirmed |= !dry_run;
+    pub(in crate::node) fn confirm_bootstrap(&mut self, dry_run: bool) -> Result<(), BootstrapError> {
+        self.bootstrap_obstacle().map_or(Ok(()), Err)?;
+        self.bootstrap_confirmed |= !dry_run;
         self.advertise();
         Ok(())
     }
@@ -72,9 +72,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if self.core.last() > 0 || self.own_store.history != 0 {
             return;
         }
-        let is_confirmed = state.founding_confirmed || self.core.is_founding_confirmed();
-        let may_found = state.last_index == 0 && self.core.may_found && is_confirmed;
-        if (may_found || state.leader == from.0) && self.store_ids.accept_shown_store(from.0, state.store) {
+        let is_confirmed = state.founding_confirmed || self.core.is_bootstrap_confirmed();
+        let may_bootstrap = state.last_index == 0 && self.core.may_bootstrap && is_confirmed;
+        if (may_bootstrap || state.leader == from.0) && self.store_ids.accept_shown_store(from.0, state.store) {
             tracing::info!(
                 peer = self.name(from),
                 "this node's store is empty, so it accepts this peer's new store"
@@ -84,10 +84,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Applies rules 1 and 3, and discards a confirmation that no longer counts. The node calls this at each tick, and when a
     /// peer connects.
-    pub(in crate::node) fn update_founding(&mut self) {
-        self.core.may_found = self.core.last() == 0 && self.founding_obstacle().is_none();
+    pub(in crate::node) fn update_bootstrap(&mut self) {
+        self.core.may_bootstrap = self.core.last() == 0 && self.bootstrap_obstacle().is_none();
         self.core.peer_may_have_data = self.peer_that_may_have_data().is_some();
-        self.founding_confirmed &= self.core.may_found;
+        self.bootstrap_confirmed &= self.core.may_bootstrap;
         self.advertise();
     }
 }

@@ -1,6 +1,6 @@
-//! The *mandate*: a summary of what the role and the operator's orders mean for the units.
+//! The *role state*: a summary of what the role and the operator's orders mean for the units.
 //!
-//! The code that runs the units' commands reads the mandate, and does not follow the role or the orders itself.
+//! The code that runs the units' commands reads the role state, and does not follow the role or the orders itself.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::lease::{Facts, Role};
 
 /// What the role and the orders allow, as of one step of the core.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Mandate {
+pub struct RoleState {
     /// The name of this node.
     pub node: String,
     pub goal: Goal,
@@ -38,7 +38,7 @@ pub struct Mandate {
     pub role_began: Option<Now>,
 }
 
-impl Mandate {
+impl RoleState {
     /// Returns why the role, an order or a stop through systemd forbids this start of the unit.
     pub fn refuses_start(&self, unit: &str, requester: Requester) -> Option<&'static str> {
         let is_stopped = self.starts == Starts::ByHand || self.stops.contains(unit);
@@ -50,7 +50,7 @@ impl Mandate {
     }
 }
 
-/// The parts of a mandate that depend on earlier facts.
+/// The parts of a role state that depend on earlier facts.
 #[derive(Default)]
 pub(super) struct RoleHistory {
     epoch: u64,
@@ -75,13 +75,13 @@ impl RoleHistory {
 }
 
 impl Core {
-    /// Returns the mandate as of the last step.
-    pub fn mandate(&self) -> Mandate {
+    /// Returns the role state as of the last step.
+    pub fn role_state(&self) -> RoleState {
         let facts = self.facts.as_ref();
         let orders = self.orders.current();
         let role = facts.map(|facts| facts.role);
         let is_active = matches!(role, Some(Role::Promoting | Role::Active | Role::Handover));
-        Mandate {
+        RoleState {
             node: facts.map(|facts| facts.node.clone()).unwrap_or_default(),
             goal: self.pbx.goal(),
             starts: self.starts,

@@ -38,7 +38,7 @@ fn hello(local: &Local, own: Introduction) -> Frame {
         joined: local.joined,
         history: own.history,
         succeeds: own.succeeds,
-        standing: Some(own.standing),
+        standing: Some(own.store_state),
         summary: own.summary,
         lease_ms: local.timing.lease_ms,
         after_lease_ms: local.timing.after_lease_ms,
@@ -54,7 +54,7 @@ fn introduction(hello: &Hello) -> Introduction {
     Introduction {
         history: hello.history,
         succeeds: hello.succeeds.clone(),
-        standing: hello.standing.clone().unwrap_or_default(),
+        store_state: hello.standing.clone().unwrap_or_default(),
         summary: hello.summary.clone(),
         has_replaced_receiver: false,
     }
@@ -196,7 +196,7 @@ pub(super) async fn accept(
     };
     // A node that serves alone tells this one to stand down only after it has compared when both sides have served. It
     // is heard even from another address, because it may have moved since its recovery.
-    let has_judged = introduction(&theirs).standing.stage() == Stage::Alone;
+    let has_judged = introduction(&theirs).store_state.stage() == Stage::Alone;
     if fault.is_none() && !replaced && has_judged {
         local.lineage.hear(&theirs.node, &theirs.succeeds);
     }
@@ -224,7 +224,7 @@ pub(super) async fn accept(
                 why: why.clone(),
                 history: own.history,
                 succeeds: own.succeeds,
-                standing: Some(own.standing),
+                standing: Some(own.store_state),
                 summary: own.summary,
                 replaced,
             })),
@@ -249,7 +249,7 @@ pub(super) async fn open(
         let theirs = Introduction {
             history: refused.history,
             succeeds: refused.succeeds.clone(),
-            standing: refused.standing.clone().unwrap_or_default(),
+            store_state: refused.standing.clone().unwrap_or_default(),
             summary: refused.summary.clone(),
             has_replaced_receiver: refused.replaced,
         };

@@ -54,7 +54,7 @@ fn stored(node: &Node, ino: Ino) -> PathBuf {
     node.dir().join("store").join(data::path(ino))
 }
 
-fn rot(node: &Node, ino: Ino, blocks: &[u64]) {
+fn corrupt(node: &Node, ino: Ino, blocks: &[u64]) {
     let file = OpenOptions::new().write(true).open(stored(node, ino)).unwrap();
     for block in blocks {
         file.write_all_at(b"rotten", block * BLOCK + 17).unwrap();
@@ -103,11 +103,11 @@ fn wait_notice(node: &Node, words: &str, there: bool) {
 }
 
 #[test]
-fn a_read_that_meets_rot_gets_what_was_written() {
+fn a_read_that_meets_corruption_gets_what_was_written() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     let ino = with_file(&lab, &active, "file");
-    rot(&active, ino, &[0, 7, 8, BLOCKS - 1]);
+    corrupt(&active, ino, &[0, 7, 8, BLOCKS - 1]);
     let path = active.mnt().join("file");
     let read = start(move || read_through(&path))
         .within(PATIENCE)
@@ -125,13 +125,13 @@ fn a_read_that_meets_rot_gets_what_was_written() {
 /// The source of a resync must repair its corrupt blocks before it sends them. Otherwise two nodes would lack those
 /// blocks until the next scrub, and only the third would have them.
 #[test]
-fn rot_that_a_copy_meets_is_mended_before_it_is_given() {
+fn corruption_that_a_copy_meets_is_repaired_before_it_is_given() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     let ino = with_file(&lab, &active, "file");
     let new = lab.others(active.name())[0];
     crate::replication::copies::lose_store(new);
-    rot(&active, ino, &[0, 7, 8, BLOCKS - 1]);
+    corrupt(&active, ino, &[0, 7, 8, BLOCKS - 1]);
     new.start().unwrap();
     wait_logged(new, "holdfast", &["the resync has transferred all differences"]);
     let copied = std::fs::read(stored(new, ino)).unwrap();
@@ -143,14 +143,14 @@ fn rot_that_a_copy_meets_is_mended_before_it_is_given() {
 /// No reader or operator touches the corrupt block. The periodic scrub finds it, and first runs a minute after the
 /// start.
 #[test]
-fn rot_that_nobody_meets_is_mended_too() {
+fn corruption_that_nobody_meets_is_repaired_too() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     let ino = with_file(&lab, &active, "file");
     let standby = lab.others(active.name())[0];
-    rot(standby, ino, &[5]);
-    let mended = wait_for("the scrub", seconds(150), || Ok(is_sound(standby, ino).then_some(())));
-    mended.unwrap_or_else(|error| panic!("{error:#}: {}", notices(standby)));
+    corrupt(standby, ino, &[5]);
+    let repaired = wait_for("the scrub", seconds(150), || Ok(is_sound(standby, ino).then_some(())));
+    repaired.unwrap_or_else(|error| panic!("{error:#}: {}", notices(standby)));
     wait_notice(standby, "[corruption-repaired]", true);
     wait_scrub(&lab, standby, |scrub| {
         scrub["ended_unix_ms"].is_u64() && scrub["mended"] == 1
@@ -178,7 +178,7 @@ fn a_scrub_asked_for_during_the_daily_one_tells_its_own_findings() {
     let standby = lab.others(active.name())[0];
     wait_scrub(&lab, standby, |scrub| scrub["bytes"].as_u64() > Some(1 << 20));
     // The daily scrub has already passed this block.
-    rot(standby, ino, &[5]);
+    corrupt(standby, ino, &[5]);
     let (output, said) = holdfast(standby, &["scrub"]);
     assert!(
         output.status.success() && said.contains("1 block corrupt, 1 repaired"),
@@ -192,12 +192,12 @@ fn a_scrub_asked_for_during_the_daily_one_tells_its_own_findings() {
 /// The block is corrupt on all nodes. Reads fail with EIO until a peer has the correct data, and status gives the
 /// reason.
 #[test]
-fn rot_without_a_peer_is_an_error_and_is_mended_when_one_is_back() {
+fn corruption_without_a_peer_is_an_error_and_is_repaired_when_one_is_back() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     let ino = with_file(&lab, &active, "file");
     for node in lab.nodes() {
-        rot(node, ino, &[3]);
+        corrupt(node, ino, &[3]);
     }
     let path = active.mnt().join("file");
     let read = start(move || read_through(&path))
@@ -208,8 +208,8 @@ fn rot_without_a_peer_is_an_error_and_is_mended_when_one_is_back() {
     assert!(said.contains("1 corrupt block could not be repaired yet"), "{said}");
     assert!(said.contains("[corrupt-blocks]"), "{said}");
     // Restore the correct data on one standby.
-    let odd = lab.others(active.name())[0];
-    let file = OpenOptions::new().write(true).open(stored(odd, ino)).unwrap();
+    let divergent = lab.others(active.name())[0];
+    let file = OpenOptions::new().write(true).open(stored(divergent, ino)).unwrap();
     file.write_all_at(&bytes()[3 * BLOCK as usize..4 * BLOCK as usize], 3 * BLOCK)
         .unwrap();
     file.sync_all().unwrap();
@@ -224,7 +224,7 @@ fn rot_without_a_peer_is_an_error_and_is_mended_when_one_is_back() {
 }
 
 #[test]
-fn a_scrub_finds_rot_on_a_standby_and_mends_it_under_load() {
+fn a_scrub_finds_corruption_on_a_standby_and_repairs_it_under_load() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     let ino = with_file(&lab, &active, "file");
@@ -234,7 +234,7 @@ fn a_scrub_finds_rot_on_a_standby_and_mends_it_under_load() {
     load.wait_for(50);
     let (output, said) = holdfast(&standby, &["scrub"]);
     assert!(output.status.success() && said.contains("intact: "), "{said}");
-    rot(&standby, ino, &[1, 2, 40]);
+    corrupt(&standby, ino, &[1, 2, 40]);
     let (output, said) = holdfast(&standby, &["scrub"]);
     assert!(
         output.status.success() && said.contains("3 blocks corrupt, 3 repaired"),
@@ -264,7 +264,7 @@ fn overwrite_in_part(active: &Node, name: &str) -> Vec<u8> {
 
 /// Partly overwrites the sixth block, which is corrupt on `node`, and waits for its repair. Only the peers know the
 /// block's correct content then, and the repair must take that content as of one specific log index.
-fn overwritten_in_part_it_is_mended(active: &Node, node: &Node, ino: Ino) {
+fn overwritten_in_part_it_is_repaired(active: &Node, node: &Node, ino: Ino) {
     let expected = overwrite_in_part(active, "file");
     wait_logged(node, "holdfast", &["partly overwritten", "checksum mismatch"]);
     let right = wait_for("the mended block", PATIENCE, || {
@@ -275,28 +275,28 @@ fn overwritten_in_part_it_is_mended(active: &Node, node: &Node, ino: Ino) {
 
 /// The third node is connected but does not answer. The repair must give up on it before the requesting node times out.
 #[test]
-fn a_standby_is_mended_beside_a_mute_node() {
+fn a_standby_is_repaired_beside_a_mute_node() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     let ino = with_file(&lab, &active, "file");
     let [standby, mute] = [0, 1].map(|at| lab.others(active.name())[at].clone());
-    rot(&standby, ino, &[5]);
+    corrupt(&standby, ino, &[5]);
     mute.signal_daemon("holdfast", Signal::STOP).unwrap();
-    overwritten_in_part_it_is_mended(&active, &standby, ino);
+    overwritten_in_part_it_is_repaired(&active, &standby, ino);
     mute.signal_daemon("holdfast", Signal::CONT).unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     assert_same(&lab);
 }
 
 #[test]
-fn rot_that_was_overwritten_in_part_is_mended_by_all_three() {
+fn corruption_that_was_overwritten_in_part_is_repaired_by_all_three() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     let ino = with_file(&lab, &active, "file");
     let standby = lab.others(active.name())[0].clone();
     for node in [&standby, &active] {
-        rot(node, ino, &[5]);
-        overwritten_in_part_it_is_mended(&active, node, ino);
+        corrupt(node, ino, &[5]);
+        overwritten_in_part_it_is_repaired(&active, node, ino);
         // Restore the original content for the next iteration.
         let path = active.mnt().join("file");
         let written = start(move || {
@@ -316,7 +316,7 @@ fn rot_that_was_overwritten_in_part_is_mended_by_all_three() {
 /// corruption for a torn write and gives the block a matching checksum. The node must still repair the block without
 /// any command from the operator.
 #[test]
-fn rot_that_redo_took_for_torn_is_mended_by_itself() {
+fn corruption_that_redo_took_for_torn_is_repaired_automatically() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     let ino = with_file(&lab, &active, "file");
@@ -331,7 +331,7 @@ fn rot_that_redo_took_for_torn_is_mended_by_itself() {
     });
     applied.unwrap();
     standby.kill().unwrap();
-    rot(&standby, ino, &[5]);
+    corrupt(&standby, ino, &[5]);
     // The repair needs two comparisons with the peers, so the graceful restart below happens before it. The second redo
     // sees no checksum mismatch, so the node must remember the block in the file `unverified`.
     standby.start().unwrap();
@@ -340,10 +340,10 @@ fn rot_that_redo_took_for_torn_is_mended_by_itself() {
     stop(&standby);
     standby.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
-    let mended = wait_for("the mended block", PATIENCE, || {
+    let repaired = wait_for("the mended block", PATIENCE, || {
         Ok((std::fs::read(stored(&standby, ino)).unwrap() == expected).then_some(()))
     });
-    mended.unwrap_or_else(|error| panic!("{error:#}: {}", notices(&active)));
+    repaired.unwrap_or_else(|error| panic!("{error:#}: {}", notices(&active)));
     wait_logged(&standby, "holdfast", &["unverified blocks", "blocks=1"]);
     wait_for(
         "the list to be cleared",
@@ -372,7 +372,7 @@ fn a_block_that_redo_could_not_verify_is_not_served_before_a_peer_is_asked() {
     let is_applied = || Ok((std::fs::read(stored(&standby, torn)).unwrap() == expected).then_some(()));
     wait_for("the parts", PATIENCE, is_applied).unwrap();
     standby.kill().unwrap();
-    rot(&standby, ino, &[5]);
+    corrupt(&standby, ino, &[5]);
     stop(&third);
     standby.start().unwrap();
     switch(&lab.node(&lab.wait_active(PATIENCE).unwrap()).clone(), &standby);
@@ -454,7 +454,7 @@ fn differences(meta: &Rocks, store: &Path, ino: Ino) -> Vec<Change> {
 }
 
 #[test]
-fn differences_put_in_by_hand_are_named_and_mended() {
+fn differences_put_in_by_hand_are_named_and_repaired() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     let ino = with_file(&lab, &active, "file");
@@ -465,8 +465,10 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     });
     made.within(PATIENCE).expect("ends").unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
-    let odd = lab.others(active.name())[0].clone();
-    diverge(&lab, &odd, |meta| differences(meta, &odd.dir().join("store"), ino));
+    let divergent = lab.others(active.name())[0].clone();
+    diverge(&lab, &divergent, |meta| {
+        differences(meta, &divergent.dir().join("store"), ino)
+    });
 
     let active = ready(&lab);
     // A difference between two replicas raises an alarm, even while the third node is connected but does not answer.
@@ -478,11 +480,11 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     let (output, said) = holdfast(&active, &["check", "--quick"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(
-        said.contains(&format!("{} is the divergent replica", odd.name())),
+        said.contains(&format!("{} is the divergent replica", divergent.name())),
         "{said}"
     );
-    wait_notice(&active, &format!("the replica of {} differs", odd.name()), true);
-    wait_problem(&active, "replicas-differ", &[odd.name()]);
+    wait_notice(&active, &format!("the replica of {} differs", divergent.name()), true);
+    wait_problem(&active, "replicas-differ", &[divergent.name()]);
 
     let (output, said) = holdfast(&active, &["check", "--full"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
@@ -496,16 +498,16 @@ fn differences_put_in_by_hand_are_named_and_mended() {
         let line = said.lines().find(|line| line.contains(difference.as_str()));
         let line = line.unwrap_or_else(|| panic!("{difference} isn't named in:\n{said}"));
         assert!(
-            line.contains(&format!("{} is the divergent replica", odd.name())),
+            line.contains(&format!("{} is the divergent replica", divergent.name())),
             "{line}"
         );
     }
     assert!(said.contains("different: 4 differences"), "{said}");
 
     // The divergent node must not become active while a node with a correct replica can.
-    let because = format!("{}: no, because its replica differs", odd.name());
+    let because = format!("{}: no, because its replica differs", divergent.name());
     wait_notice(&active, &because, true);
-    let (output, said) = holdfast(&active, &["switchover", "--to", odd.name()]);
+    let (output, said) = holdfast(&active, &["switchover", "--to", divergent.name()]);
     assert!(
         !output.status.success() && said.contains("has a divergent replica"),
         "{said}"
@@ -515,7 +517,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
         let others = lab.others(before.name());
         let third = others
             .into_iter()
-            .find(|node| node.name() != odd.name())
+            .find(|node| node.name() != divergent.name())
             .expect("a third");
         // If the third node could not take over, it would be correct for the divergent node to do so.
         wait_for("the third node to be able to take over", PATIENCE, || {
@@ -525,7 +527,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
         .unwrap();
         before.kill().unwrap();
         let after = wait_other(&lab, &before);
-        assert!(after.name() != odd.name(), "the odd one out became active");
+        assert!(after.name() != divergent.name(), "the odd one out became active");
         before.start().unwrap();
         lab.wait_all_up_to_date(PATIENCE).unwrap();
     }
@@ -544,9 +546,9 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     assert!(output.status.success(), "{said}");
     wait_notice(&active, "[replicas-differ]", false);
     // Read the repaired files through the mount of the formerly divergent node.
-    switch(&active, &odd);
-    assert!(content(&odd.mnt().join("file")) == bytes());
-    assert!(content(&odd.mnt().join("second")).is_empty());
+    switch(&active, &divergent);
+    assert!(content(&divergent.mnt().join("file")) == bytes());
+    assert!(content(&divergent.mnt().join("second")).is_empty());
     let outcome = lab.check().unwrap();
     assert_eq!(outcome.verdict, CheckVerdict::Same, "{}", outcome.said);
 }
@@ -558,9 +560,9 @@ fn replicas_that_differ_raise_the_alarm_by_themselves() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     let ino = with_file(&lab, &active, "file");
-    let odd = lab.others(active.name())[0].clone();
-    let store = odd.dir().join("store");
-    change_store(&lab, &odd, |meta| {
+    let divergent = lab.others(active.name())[0].clone();
+    let store = divergent.dir().join("store");
+    change_store(&lab, &divergent, |meta| {
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -583,10 +585,10 @@ fn replicas_that_differ_raise_the_alarm_by_themselves() {
         file.sync_all()
     });
     changed.within(PATIENCE).expect("writing ends").unwrap();
-    wait_notice(&active, &format!("the replica of {} differs", odd.name()), true);
+    wait_notice(&active, &format!("the replica of {} differs", divergent.name()), true);
     let (output, said) = holdfast(&active, &["check", "--repair"]);
     assert!(
-        output.status.success() && said.contains(&format!("repaired {} from ", odd.name())),
+        output.status.success() && said.contains(&format!("repaired {} from ", divergent.name())),
         "{said}"
     );
     wait_notice(&active, "[replicas-differ]", false);
@@ -725,11 +727,13 @@ fn metadata_that_fails_its_digest_is_resynced_after_an_automatic_failover() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     with_file(&lab, &active, "file");
-    let odd = lab.others(active.name())[0].clone();
-    change_store(&lab, &odd, |_| vec![Change::Delete(key::dirent(Ino::ROOT, b"file"))]);
+    let divergent = lab.others(active.name())[0].clone();
+    change_store(&lab, &divergent, |_| {
+        vec![Change::Delete(key::dirent(Ino::ROOT, b"file"))]
+    });
     // The switchover is allowed, because the divergence has not been detected yet.
-    switch(&ready(&lab), &odd);
-    let (output, said) = holdfast(&odd, &["check", "--repair"]);
+    switch(&ready(&lab), &divergent);
+    let (output, said) = holdfast(&divergent, &["check", "--repair"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(
         said.contains("it is active: run `holdfast switchover`") && !said.contains("  repaired"),
@@ -737,19 +741,19 @@ fn metadata_that_fails_its_digest_is_resynced_after_an_automatic_failover() {
     );
     // All nodes have applied the same entries, so their digests agree. Only a scrub, which reads the store, finds the
     // change.
-    let (output, said) = holdfast(&odd, &["check", "--quick"]);
+    let (output, said) = holdfast(&divergent, &["check", "--quick"]);
     assert!(output.status.success(), "{said}");
-    let (output, said) = holdfast(&odd, &["scrub"]);
+    let (output, said) = holdfast(&divergent, &["scrub"]);
     assert!(
         output.status.code() == Some(1) && said.contains("different: "),
         "{said}"
     );
 
-    let active = wait_other(&lab, &odd);
-    wait_logged(&odd, "holdfast", &["the resync is complete"]);
+    let active = wait_other(&lab, &divergent);
+    wait_logged(&divergent, "holdfast", &["the resync is complete"]);
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     assert!(content(&active.mnt().join("file")) == bytes());
-    let (output, said) = holdfast(&odd, &["scrub"]);
+    let (output, said) = holdfast(&divergent, &["scrub"]);
     assert!(output.status.success(), "{said}");
     wait_notice(&active, "[replicas-differ]", false);
     assert_same(&lab);
@@ -767,23 +771,23 @@ fn the_store_of_a_stopped_node_is_looked_at() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     let ino = with_file(&lab, &active, "file");
-    let odd = lab.others(active.name())[0].clone();
-    let store = odd.dir().join("store");
+    let divergent = lab.others(active.name())[0].clone();
+    let store = divergent.dir().join("store");
     let check = |more: &[&str]| {
         let words = ["check", "--store", store.to_str().expect("UTF-8")];
-        let (output, said) = holdfast(&odd, &[words.as_slice(), more].concat());
+        let (output, said) = holdfast(&divergent, &[words.as_slice(), more].concat());
         (output.status.code(), said)
     };
     let (code, said) = check(&[]);
     assert!(code == Some(2) && said.contains("is in use"), "{said}");
-    stop_same(&lab, &odd);
+    stop_same(&lab, &divergent);
     let (code, said) = check(&[]);
     assert!(
         code == Some(0) && said.contains(", clean shutdown") && said.contains("intact: "),
         "{said}"
     );
 
-    rot(&odd, ino, &[2, 60]);
+    corrupt(&divergent, ino, &[2, 60]);
     let stray = store.join(data::path(Ino(ino.0 + 1000)));
     std::fs::write(&stray, "nobody's").unwrap();
     let meta = Rocks::open(&store.join("meta")).unwrap();
@@ -814,14 +818,14 @@ fn the_store_of_a_stopped_node_is_looked_at() {
     let document: serde_json::Value = serde_json::from_str(document_in(&said)).unwrap();
     assert_eq!((code, &document["wrong"]), (Some(1), &serde_json::json!(5)), "{said}");
 
-    odd.start().unwrap();
+    divergent.start().unwrap();
     lab.wait_ready(PATIENCE).unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
-    let (output, said) = holdfast(&odd, &["scrub"]);
+    let (output, said) = holdfast(&divergent, &["scrub"]);
     assert!(output.status.success() && said.contains("2 repaired"), "{said}");
     let (output, said) = holdfast(&active, &["check", "--repair"]);
     assert!(output.status.success() && said.contains("same now"), "{said}");
-    stop_same(&lab, &odd);
+    stop_same(&lab, &divergent);
     let (code, said) = check(&["--repair"]);
     assert!(code == Some(0) && said.contains("intact now: 1 repaired"), "{said}");
     assert!(!stray.exists());

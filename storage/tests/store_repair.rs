@@ -71,7 +71,7 @@ fn repair_all(sound: &Replica, other: &mut Replica, index: LogIndex, is: &Found,
     let blocks: Vec<Block> = differ
         .map(|number| block(sound, number as u64, at(is, number)))
         .collect();
-    mend(other, index, &blocks)
+    repair(other, index, &blocks)
 }
 
 /// Fetches a block from the intact replica. The data is empty if that replica no longer has the requested content.
@@ -87,7 +87,7 @@ fn block(sound: &Replica, number: u64, is: Sum) -> Block {
     }
 }
 
-fn mend(other: &mut Replica, as_of: LogIndex, blocks: &[Block]) -> Vec<RepairOutcome> {
+fn repair(other: &mut Replica, as_of: LogIndex, blocks: &[Block]) -> Vec<RepairOutcome> {
     let blocks: Vec<Block> = blocks
         .iter()
         .filter(|block| block.is == sums::HOLE || !block.data.is_empty())
@@ -118,15 +118,17 @@ fn content(node: &Replica) -> Bytes {
     node.store.read(FILE, 0, 1 << 20).expect("reads")
 }
 
-fn rot(node: &Replica, block: u64) {
-    node.disk.rot(&data::path(FILE), block * BLOCK + 5).expect("is there");
+fn corrupt(node: &Replica, block: u64) {
+    node.disk
+        .corrupt(&data::path(FILE), block * BLOCK + 5)
+        .expect("is there");
 }
 
 #[test]
-fn a_rotten_block_is_found_and_gets_its_bytes_back() {
+fn a_corrupt_block_is_found_and_gets_its_bytes_back() {
     let (sound, mut other) = twice();
-    rot(&other, 2);
-    rot(&other, BLOCKS - 1);
+    corrupt(&other, 2);
+    corrupt(&other, BLOCKS - 1);
     let mut suspects = Vec::new();
     let (mut from, mut bytes) = (Bytes::new(), 0);
     loop {
@@ -144,10 +146,16 @@ fn a_rotten_block_is_found_and_gets_its_bytes_back() {
         let State::Corrupt(sum) = other.applier.look(ino, number).expect("looks") else {
             panic!("block {number} is rotten");
         };
-        let mended = [block(&sound, number, sum)];
+        let repaired = [block(&sound, number, sum)];
         assert_eq!(ino, FILE);
-        assert_eq!(mend(&mut other, LogIndex::ZERO.next(), &mended), [RepairOutcome::Done]);
-        assert_eq!(mend(&mut other, LogIndex::ZERO.next(), &mended), [RepairOutcome::Sound]);
+        assert_eq!(
+            repair(&mut other, LogIndex::ZERO.next(), &repaired),
+            [RepairOutcome::Done]
+        );
+        assert_eq!(
+            repair(&mut other, LogIndex::ZERO.next(), &repaired),
+            [RepairOutcome::Sound]
+        );
         assert_eq!(other.applier.look(ino, number).expect("looks"), State::Sound);
     }
     assert_eq!(content(&other), content(&sound));
@@ -164,9 +172,9 @@ fn a_rotten_block_is_found_and_gets_its_bytes_back() {
 
 /// After a partial write to a corrupt block, only the peers know its correct content, as of one log index.
 #[test]
-fn a_damaged_block_is_mended_with_what_the_others_had_at_that_index() {
+fn a_damaged_block_is_repaired_with_what_the_others_had_at_that_index() {
     let (mut sound, mut other) = twice();
-    rot(&other, 1);
+    corrupt(&other, 1);
     let (index, is, was) = on_both(&mut sound, &mut other, &[write(BLOCK + 100, 50, 9)]);
     assert_eq!(other.applier.look(FILE, 1).expect("looks"), State::Damaged);
     assert_eq!(was.sums[1], sums::DAMAGED);
@@ -176,17 +184,17 @@ fn a_damaged_block_is_mended_with_what_the_others_had_at_that_index() {
 
 /// One peer alone cannot override a locally stored checksum, because that peer's data may be the wrong one.
 #[test]
-fn what_one_other_has_mends_only_what_is_known_no_more() {
+fn what_one_other_has_repairs_only_what_is_known_no_more() {
     let (mut sound, mut other) = twice();
     let (mut wrong, _) = twice();
     let (index, is, _) = on_both(&mut wrong, &mut sound, &[write(BLOCK, BLOCK as usize, 9)]);
-    rot(&other, 1);
+    corrupt(&other, 1);
     let alone = Block {
         by_one: true,
         ..block(&wrong, 1, is.sums[1])
     };
     assert_eq!(
-        mend(&mut other, LogIndex::ZERO.next(), &[alone]),
+        repair(&mut other, LogIndex::ZERO.next(), &[alone]),
         [RepairOutcome::Changed]
     );
     assert!(matches!(other.applier.look(FILE, 1).expect("looks"), State::Corrupt(_)));
@@ -198,27 +206,27 @@ fn what_one_other_has_mends_only_what_is_known_no_more() {
         by_one: true,
         ..block(&sound, 1, is.sums[1])
     };
-    assert_eq!(mend(&mut other, index_too, &[alone]), [RepairOutcome::Done]);
+    assert_eq!(repair(&mut other, index_too, &[alone]), [RepairOutcome::Done]);
     assert_eq!(content(&other), content(&sound));
 }
 
 #[test]
-fn what_was_changed_since_is_not_mended_with_old_bytes() {
+fn what_was_changed_since_is_not_repaired_with_old_bytes() {
     let (mut sound, mut other) = twice();
-    rot(&other, 1);
+    corrupt(&other, 1);
     let (index, is, was) = on_both(&mut sound, &mut other, &[write(BLOCK + 100, 50, 9)]);
     assert_eq!(was.sums[1], sums::DAMAGED);
     let old = [block(&sound, 1, is.sums[1])];
     let as_of = index;
     let (index, is, was) = on_both(&mut sound, &mut other, &[write(BLOCK + 300, 50, 8)]);
-    assert_eq!(mend(&mut other, as_of, &old), [RepairOutcome::Changed]);
+    assert_eq!(repair(&mut other, as_of, &old), [RepairOutcome::Changed]);
     assert_eq!(other.applier.look(FILE, 1).expect("looks"), State::Damaged);
     // A comparison at an index that this replica has not reached is refused too.
-    assert_eq!(mend(&mut other, LogIndex(1 << 40), &old), [RepairOutcome::Changed]);
+    assert_eq!(repair(&mut other, LogIndex(1 << 40), &old), [RepairOutcome::Changed]);
     // The old data is still refused after a restart.
     checkpoint::run(&other.store).expect("checkpoints");
     let mut other = Node::open(other.disk.clone(), other.meta.clone()).expect("opens");
-    assert_eq!(mend(&mut other, as_of, &old), [RepairOutcome::Changed]);
+    assert_eq!(repair(&mut other, as_of, &old), [RepairOutcome::Changed]);
     assert_eq!(repair_all(&sound, &mut other, index, &is, &was), [RepairOutcome::Done]);
     assert_eq!(content(&other), content(&sound));
 }
@@ -244,34 +252,34 @@ fn bytes_that_were_asked_for_before_a_change_are_too_late() {
         vec![size(BLOCK), size(BLOCKS * BLOCK)],
     ] {
         let (mut sound, mut other) = twice();
-        rot(&other, 2);
+        corrupt(&other, 2);
         let State::Corrupt(sum) = other.applier.look(FILE, 2).expect("looks") else {
             panic!("it is rotten");
         };
         let asked = block(&sound, 2, sum);
-        let mended = |other: &mut Replica| {
-            let mended = other
+        let repaired = |other: &mut Replica| {
+            let repaired = other
                 .applier
                 .repair_blocks(std::slice::from_ref(&asked), &Since::anything());
-            mended.expect("the metadata store works")
+            repaired.expect("the metadata store works")
         };
         let (index, is, was) = on_both(&mut sound, &mut other, &changes);
-        let outcome = mended(&mut other);
+        let outcome = repaired(&mut other);
         assert!(
             matches!(outcome[..], [RepairOutcome::Changed | RepairOutcome::Sound]),
             "{changes:?}: {outcome:?}"
         );
         repair_all(&sound, &mut other, index, &is, &was);
         assert_eq!(content(&other), content(&sound), "{changes:?}");
-        rot(&sound, 0);
+        corrupt(&sound, 0);
         let mut sound = sound;
         let State::Corrupt(sum) = sound.applier.look(FILE, 0).expect("looks") else {
             panic!("it is rotten");
         };
         let same = block(&other, 0, sum);
-        let mended = sound.applier.repair_blocks(&[same], &Since::anything());
+        let repaired = sound.applier.repair_blocks(&[same], &Since::anything());
         assert_eq!(
-            mended.expect("works"),
+            repaired.expect("works"),
             [RepairOutcome::Done],
             "what nothing changed is mended"
         );
@@ -281,7 +289,7 @@ fn bytes_that_were_asked_for_before_a_change_are_too_late() {
 
 /// When a replica that missed a truncation is repaired, it keeps no data beyond the file's correct end.
 #[test]
-fn a_file_whose_size_is_mended_ends_there() {
+fn a_file_whose_size_is_repaired_ends_there() {
     let (mut sound, mut other) = twice();
     let size = |size| build::truncate(FILE, size);
     sound.propose(at(2), &size(2 * BLOCK + 5)).expect("is done");
@@ -290,8 +298,8 @@ fn a_file_whose_size_is_mended_ends_there() {
     other.apply_all();
     let key = key::inode(FILE);
     let value = sound.store.meta.get(&key).expect("reads");
-    let mended = other.applier.repair_keys(&[Key { key, value }], &Since::default());
-    assert_eq!(mended.expect("works"), [RepairOutcome::Done]);
+    let repaired = other.applier.repair_keys(&[Key { key, value }], &Since::default());
+    assert_eq!(repaired.expect("works"), [RepairOutcome::Done]);
     let (index, is, was) = on_both(&mut sound, &mut other, &[]);
     repair_all(&sound, &mut other, index, &is, &was);
     assert_eq!(digest(&other), digest(&sound));
@@ -314,11 +322,11 @@ fn what_is_gone_since_stays_gone() {
         .collect();
     let cut = build::truncate(FILE, BLOCK);
     on_both(&mut sound, &mut other, &[cut]);
-    let mended = mend(&mut other, as_of, &blocks);
-    assert_eq!(mended[0], RepairOutcome::Done);
+    let repaired = repair(&mut other, as_of, &blocks);
+    assert_eq!(repaired[0], RepairOutcome::Done);
     assert!(
-        mended[1..].iter().all(|mended| *mended == RepairOutcome::Changed),
-        "{mended:?}"
+        repaired[1..].iter().all(|repaired| *repaired == RepairOutcome::Changed),
+        "{repaired:?}"
     );
     let key = key::dirent(Ino::ROOT, b"a");
     let value = sound.store.meta.get(&key).expect("reads");
@@ -340,16 +348,16 @@ fn what_is_gone_since_stays_gone() {
     other.apply_all();
     let since = Since::read(&other.log.reader(), as_of, other.store.applied()).expect("reads");
     let stale = Key { key, value };
-    let mended = other
+    let repaired = other
         .applier
         .repair_keys(&[stale], &since.expect("not too much"))
         .expect("looks");
-    assert_eq!(mended, [RepairOutcome::Changed]);
+    assert_eq!(repaired, [RepairOutcome::Changed]);
 }
 
 /// The block has the peers' data but a different checksum, as after a crash in the middle of a repair.
 #[test]
-fn a_crash_between_bytes_and_checksum_is_mended_like_anything_else() {
+fn a_crash_between_bytes_and_checksum_is_repaired_like_anything_else() {
     let (mut sound, other) = twice();
     let mut group = sound
         .store
@@ -405,17 +413,17 @@ fn keys_become_what_the_others_have() {
             .expect("reads")
             .expect("was changed beside it");
         node.applier.correct_digest(mismatch).expect("writes");
-        let mend = [Key {
+        let repair = [Key {
             key: key.clone(),
             value: Some(right.clone()),
         }];
         assert_eq!(
-            node.applier.repair_keys(&mend, &Since::default()).expect("mends"),
+            node.applier.repair_keys(&repair, &Since::default()).expect("mends"),
             [RepairOutcome::Done]
         );
         assert_eq!(node.store.inode(FILE).expect("is there").size, BLOCKS * BLOCK - 1000);
         assert_eq!(
-            node.applier.repair_keys(&mend, &Since::default()).expect("looks"),
+            node.applier.repair_keys(&repair, &Since::default()).expect("looks"),
             [RepairOutcome::Sound]
         );
         assert_eq!(digest(&node), before);
@@ -453,9 +461,9 @@ fn an_inode_that_goes_takes_its_data_along() {
 enum Event {
     Op(Op),
     Corrupt(u64),
-    Mend,
+    Repair,
     /// Repairs with the answers of the previous check, which may be outdated.
-    MendLate,
+    RepairLate,
     Checkpoint,
     Crash(u64),
 }
@@ -478,20 +486,20 @@ fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
         4 => op.prop_map(Event::Op),
         3 => (0..BLOCKS).prop_map(Event::Corrupt),
-        3 => Just(Event::Mend),
-        1 => Just(Event::MendLate),
+        3 => Just(Event::Repair),
+        1 => Just(Event::RepairLate),
         1 => Just(Event::Checkpoint),
         1 => any::<u64>().prop_map(Event::Crash),
     ]
 }
 
 proptest! {
-    #![proptest_config(crate::model::config(150, "tests/regressions/store_mend.txt"))]
+    #![proptest_config(crate::model::config(150, "tests/regressions/store_repair.txt"))]
 
     /// After any corruption, changes, late repairs and crashes, every readable block equals the intact replica's. After
     /// a final repair, the whole file does.
     #[test]
-    fn mending_never_makes_anything_else_of_a_file(events in prop::collection::vec(event(), 1..40)) {
+    fn repair_never_makes_anything_else_of_a_file(events in prop::collection::vec(event(), 1..40)) {
         let (mut sound, mut other) = twice();
         let mut late = None;
         let mut repair_as_of = |sound: &mut Replica, other: &mut Replica, use_late: bool| {
@@ -505,9 +513,9 @@ proptest! {
                 Event::Op(op) => {
                     on_both(&mut sound, &mut other, std::slice::from_ref(op));
                 }
-                Event::Corrupt(block) => drop(other.disk.rot(&data::path(FILE), block * BLOCK + 5)),
-                Event::Mend => drop(repair_as_of(&mut sound, &mut other, false)),
-                Event::MendLate => drop(repair_as_of(&mut sound, &mut other, true)),
+                Event::Corrupt(block) => drop(other.disk.corrupt(&data::path(FILE), block * BLOCK + 5)),
+                Event::Repair => drop(repair_as_of(&mut sound, &mut other, false)),
+                Event::RepairLate => drop(repair_as_of(&mut sound, &mut other, true)),
                 Event::Checkpoint => {
                     checkpoint::run(&other.store).expect("checkpoints");
                 }
@@ -535,7 +543,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(crate::model::config(40, "tests/regressions/store_mend.txt"))]
+    #![proptest_config(crate::model::config(40, "tests/regressions/store_repair.txt"))]
 
     /// On an intact store, a scrub between any two steps reports no block that the apply thread confirms as corrupt.
     #[test]
