@@ -23,8 +23,8 @@ pub fn last_success<'a>(given: &'a Orders, job: &str) -> Option<&'a Order> {
     Key::JobSuccess(job).get(given)
 }
 
-/// Returns the time of a successful job's snapshot. An older release records only when the job has ended, and that time
-/// is returned instead.
+/// Returns the time of a successful job's snapshot. A stored record from before release 0.5.0 may have only the time at
+/// which the job has ended, and that is returned instead.
 pub fn taken_unix_ms(success: &Order) -> u64 {
     success.value.parse().unwrap_or(success.unix_ms)
 }

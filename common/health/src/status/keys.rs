@@ -27,7 +27,7 @@ macro_rules! keys {
         }
 
         impl<'a> $name<'a> {
-            /// Returns `None` for a key of a newer release.
+            /// Returns `None` for a key that only another release uses. The register keeps such a key.
             pub fn parse(text: &'a str) -> Option<Self> {
                 $(if text == $text {
                     return Some(Self::$whole);
@@ -86,9 +86,6 @@ keys! {
         /// The key is on from the beginning of a drill on this node until the drill has failed or the node is a
         /// standby.
         Drilled(&'a str) = "drill/node/",
-        /// A forced switchover to this node. It lets the node take over although its software differs, if it or the
-        /// active node runs an older release. The value is the term in which the switchover was requested.
-        Force(&'a str) = "force/",
         /// The value is the transaction id of the configuration that the node has installed last.
         Configured(&'a str) = "configured/",
         /// The entry's time is when the PBX last ran healthily on the node. The value is the fingerprint of that

@@ -66,17 +66,10 @@ pub fn unless_cleared<'a>(orders: &Orders, value: &'a str) -> Option<&'a str> {
 
 /// Copies each entry of `theirs` into `own` if it is newer. Returns true if `own` has changed.
 pub fn merge(own: &mut Orders, theirs: &Orders) -> bool {
-    // The revision decides. The other fields break a tie, so that all nodes choose the same entry. The value is among
-    // them because an older release passes an order on without its value, and the complete copy must win.
-    let rank = |order: &Order| {
-        (
-            order.revision,
-            order.node.clone(),
-            order.unix_ms,
-            order.on,
-            order.value.clone(),
-        )
-    };
+    // The revision decides. The other fields break a tie, so that all nodes choose the same entry.
+    fn rank(order: &Order) -> (u64, &String, u64, bool, &String) {
+        (order.revision, &order.node, order.unix_ms, order.on, &order.value)
+    }
     let mut is_changed = false;
     for (key, order) in &theirs.by_key {
         if own.by_key.get(key).is_none_or(|known| rank(known) < rank(order)) {

@@ -100,7 +100,7 @@ mod tests {
         let active = images("sha256:1", "same");
         assert!(differences(&images("sha256:2", "same"), &active).is_empty());
         assert!(differences(&images("sha256:2", "same")[..2], &active).is_empty());
-        // An older release reports only the id.
+        // Equal ids need no hash of the content.
         assert!(differences(&images("sha256:1", ""), &active).is_empty());
         assert_eq!(
             differences(&images("sha256:2", "other"), &active),

@@ -227,8 +227,7 @@ impl Reach {
         self.verdict.fails_from_outside
     }
 
-    /// Returns true if the active node asks for a failover. The orders are tested here, because the daemon of an older
-    /// release switches over whenever this is true.
+    /// Returns true if the active node asks for a failover. It does not while an order keeps the PBX in place.
     pub(super) fn gives_up(&self) -> bool {
         self.fault().is_some() && self.situation.may_move
     }

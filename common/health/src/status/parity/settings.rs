@@ -395,7 +395,7 @@ mod tests {
         for own in [settings(&[]), settings(&["b"])] {
             assert!(differences(&own, &reference)[0].ends_with("lacks or has another version of /opt/job"));
         }
-        // An older release publishes no jobs.
+        // Release 0.5.0 publishes no jobs.
         for own in [settings(&["a", "b"]), Settings::default()] {
             assert!(differences(&own, &reference).is_empty());
         }
