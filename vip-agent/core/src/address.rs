@@ -96,16 +96,18 @@ pub enum AddressEvent {
 }
 
 /// Whether the kernel has the VIP, as far as this agent knows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Presence {
+    #[default]
     Unknown,
     Held,
     Gone,
 }
 
 /// Whether the node's routes have the VIP as their source.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Source {
+    #[default]
     Unknown,
     Set,
     Clear,
@@ -151,6 +153,7 @@ const READ_EVERY: Duration = Duration::from_millis(500);
 const SOURCE_EVERY: Duration = Duration::from_secs(5);
 
 /// The state of one VIP.
+#[derive(Default)]
 pub struct Address {
     policy: VipPolicy,
     presence: Presence,
@@ -208,33 +211,7 @@ impl Address {
     pub fn new(policy: VipPolicy) -> Self {
         Self {
             policy,
-            presence: Presence::Unknown,
-            renewed_at: BootMs(0),
-            held_since: None,
-            was_renewed_late: false,
-            read_at: None,
-            renewal_requested_at: None,
-            dropped_at: None,
-            unanswered_probes: 0,
-            asked_at: None,
-            wanted_since: None,
-            announcements_left: 0,
-            announce_at: BootMs(0),
-            source: Source::Unknown,
-            source_requested_at: None,
-            defers_source: false,
-            lifts_source: false,
-            are_routes_stale: false,
-            has_moved: false,
-            probed_at: None,
-            failed_at: None,
-            unanswered_query: None,
-            is_new: false,
-            is_ceded: false,
-            awaits_probe: false,
-            owner: None,
-            conflict: Conflict::default(),
-            reachability: Reachability::default(),
+            ..Self::default()
         }
     }
 

@@ -27,6 +27,7 @@ struct Vip {
     is_added: bool,
 }
 
+#[derive(Default)]
 pub(super) struct Claims {
     vips: Vec<Vip>,
     /// A new VIP may wait for another host. This is false if the network may answer for absent hosts.
@@ -43,19 +44,14 @@ pub(super) struct Claims {
 
 impl Claims {
     pub(super) fn new(vips: &[IpAddr], may_wait: bool) -> Self {
+        let vip = |&address: &IpAddr| Vip {
+            address,
+            is_added: false,
+        };
         Self {
-            vips: vips
-                .iter()
-                .map(|&address| Vip {
-                    address,
-                    is_added: false,
-                })
-                .collect(),
+            vips: vips.iter().map(vip).collect(),
             may_wait,
-            is_routed: false,
-            is_served_elsewhere: false,
-            has_other_pbx: false,
-            is_overridden: false,
+            ..Self::default()
         }
     }
 
@@ -72,10 +68,8 @@ impl Claims {
     }
 
     pub(super) fn hear_facts(&mut self, facts: &Facts) {
-        self.is_overridden |= facts
-            .records
-            .get(&Record::Vips.to_string())
-            .is_some_and(|text| !text.starts_with('[') && !text.starts_with(CEDED));
+        self.is_overridden |=
+            stored_record(facts).is_some_and(|text| !text.starts_with('[') && !text.starts_with(CEDED));
     }
 
     /// Returns true while rule 4 can apply.
@@ -88,13 +82,13 @@ impl Claims {
     pub(super) fn ceded_record(&self, facts: &Facts) -> Option<String> {
         let vip = self.vips.first().filter(|_| self.yields_to_other_pbx())?.address;
         let text = format!("{CEDED}{vip}");
-        (self.has_other_pbx || facts.records.get(&Record::Vips.to_string()) == Some(&text)).then_some(text)
+        (self.has_other_pbx || stored_record(facts) == Some(&text)).then_some(text)
     }
 
     /// Returns whether each VIP is new.
     pub(super) fn are_new(&self, facts: &Facts) -> Vec<bool> {
         // These are the VIPs that are not new. `None` stands for all of them.
-        let known: Option<Vec<IpAddr>> = match facts.records.get(&Record::Vips.to_string()) {
+        let known: Option<Vec<IpAddr>> = match stored_record(facts) {
             _ if self.ceded_record(facts).is_some() => Some(Vec::new()),
             Some(text) if text.starts_with(CEDED) => Some(Vec::new()),
             Some(text) => serde_json::from_str(text).ok(),
@@ -112,8 +106,11 @@ impl Claims {
         let known: Vec<IpAddr> = known.map(|(vip, _)| vip.address).collect();
         let text = serde_json::json!(known).to_string();
         let text = self.ceded_record(facts).unwrap_or(text);
-        let is_due =
-            facts.writable && !facts.orders.unconfirmed && facts.records.get(&Record::Vips.to_string()) != Some(&text);
+        let is_due = facts.writable && !facts.orders.unconfirmed && stored_record(facts) != Some(&text);
         is_due.then(|| (Record::Vips.to_string(), text))
     }
+}
+
+fn stored_record(facts: &Facts) -> Option<&String> {
+    facts.records.get(&Record::Vips.to_string())
 }

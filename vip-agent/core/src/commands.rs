@@ -18,9 +18,10 @@ pub const COMMAND_PAUSE: Duration = Duration::from_secs(1);
 /// A node that has used up its attempts but stays active keeps trying to acquire the address at this interval.
 const KEEP_TRYING_EVERY: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum VipCommand {
     Acquire,
+    #[default]
     Release,
     Check,
 }
@@ -35,13 +36,15 @@ impl VipCommand {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Progress {
     DueAt(BootMs),
     Running,
+    #[default]
     Over,
 }
 
+#[derive(Default)]
 pub(super) struct Commands {
     /// How often a command is tried. It is zero if no command is configured.
     attempts: u32,
@@ -62,12 +65,7 @@ impl Commands {
     pub(super) fn new(attempts: u32) -> Self {
         Self {
             attempts,
-            command: VipCommand::Release,
-            progress: Progress::Over,
-            job: 0,
-            failures: 0,
-            failure: None,
-            reacquire: Reacquire::default(),
+            ..Self::default()
         }
     }
 

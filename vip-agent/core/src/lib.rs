@@ -212,7 +212,7 @@ pub struct Policy {
 }
 
 /// The timers of the VIPs (docs/internals/adr/0006-lease-and-address.md).
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct VipPolicy {
     /// The lifetime that each renewal gives a VIP. The kernel removes the VIP when it ends.
     pub valid: Duration,
@@ -255,6 +255,7 @@ const CATCHES_UP_WITHIN: Duration = Duration::from_millis(200);
 const FIRST_FACTS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The state of one agent. The agent calls it *the core*. It is unrelated to the Raft `Core` of the replicator.
+#[derive(Default)]
 pub struct Core {
     /// How long a suspended node keeps the PBX running.
     grace: Duration,
@@ -329,39 +330,16 @@ impl Core {
         Self {
             grace: policy.grace,
             started_at: now.boot,
-            facts: None,
             is_connection_unbroken: true,
             address: policy.vip.map(Address::new),
             additional: policy
                 .vip
                 .map(|vip| Additional::new(vip, policy.additional_vips))
                 .unwrap_or_default(),
-            claims: None,
             commands: Commands::new(policy.vip_command_attempts),
-            reach: Reach::default(),
-            is_gated: false,
-            gate_closes_at: None,
-            // The units may run already, left by an earlier agent. Taking them over does not count as a start.
-            refusals: refusals::Refusals::Adopting,
             pbx: Pbx::new(policy.units, now),
-            orders: OrderTracker::default(),
-            starts: Starts::Unknown,
-            ended_stops: BTreeMap::new(),
-            role_history: role_state::RoleHistory::default(),
-            stored_record: None,
-            earlier_vip_failures: Vec::new(),
-            has_mount: false,
-            has_stale_units: false,
-            role_term: 0,
-            released_term: 0,
-            last_run_term: 0,
-            killing_since: None,
-            is_shutting_down: false,
-            exit_since: None,
-            exit_notice: None,
-            raised_faults: RaisedFaults::default(),
             last_step: now.boot,
-            catching_up_until: BootMs(0),
+            ..Self::default()
         }
     }
 
@@ -462,10 +440,7 @@ impl Core {
 
     /// Returns true once a shutdown has nothing left to do.
     pub fn finished(&self) -> bool {
-        self.is_shutting_down
-            && self.address_gone()
-            && self.pbx.all_stopped()
-            && !self.commands.is_pending(VipCommand::Release)
+        self.is_shutting_down && self.is_all_gone() && !self.commands.is_pending(VipCommand::Release)
     }
 
     /// Returns true if units may still run from a role that this node has not released yet.
@@ -582,52 +557,41 @@ impl Core {
 
     /// Returns one sentence for status that describes what the agent is doing.
     pub fn phase(&self, now: BootMs) -> String {
-        let lease_state = self.lease_state(now);
-        if self.is_shutting_down {
-            return "shutting down: stopping the PBX, then removing the VIP".to_owned();
-        }
-        if self.facts.is_none() && lease_state == LeaseState::Lost {
-            return "not connected to the daemon: neither the VIP nor the PBX runs here".to_owned();
-        }
-        match lease_state {
-            LeaseState::Waiting => "waiting for the daemon".to_owned(),
-            LeaseState::Idle if self.pbx.all_stopped() && self.address_gone() => {
-                "standby: neither the VIP nor the PBX runs here".to_owned()
-            }
-            LeaseState::Idle => "standby: making sure that the PBX is stopped and the VIP removed".to_owned(),
-            LeaseState::Held => "held: the PBX is frozen and the VIP removed".to_owned(),
+        let phase = match self.lease_state(now) {
+            _ if self.is_shutting_down => "shutting down: stopping the PBX, then removing the VIP",
+            LeaseState::Waiting => "waiting for the daemon",
+            LeaseState::Idle if self.is_all_gone() => "standby: neither the VIP nor the PBX runs here",
+            LeaseState::Idle => "standby: making sure that the PBX is stopped and the VIP removed",
+            LeaseState::Held => "held: the PBX is frozen and the VIP removed",
             LeaseState::Suspended if self.is_stalled(now) => {
-                "suspended: writes stall; the PBX keeps running and the VIP stays".to_owned()
+                "suspended: writes stall; the PBX keeps running and the VIP stays"
             }
-            LeaseState::Suspended if self.is_promoting() => "promoting: waiting for a lease".to_owned(),
+            LeaseState::Suspended if self.is_promoting() => "promoting: waiting for a lease",
             LeaseState::Suspended => {
                 "suspended: the lease has expired and the VIP is removed; the PBX keeps running for the grace period"
-                    .to_owned()
             }
-            LeaseState::Lost if self.pbx.all_stopped() && self.address_gone() => {
-                "no longer active: the PBX is stopped and the VIP removed".to_owned()
+            LeaseState::Lost if self.facts.is_none() => {
+                "not connected to the daemon: neither the VIP nor the PBX runs here"
             }
-            LeaseState::Lost => "no longer active: killing the PBX".to_owned(),
+            LeaseState::Lost if self.is_all_gone() => "no longer active: the PBX is stopped and the VIP removed",
+            LeaseState::Lost => "no longer active: killing the PBX",
             LeaseState::Handover if self.commands.is_pending(VipCommand::Release) => {
-                "switchover: waiting for the VIP's release command".to_owned()
+                "switchover: waiting for the VIP's release command"
             }
-            LeaseState::Handover if self.pbx.all_stopped() && self.address_gone() => {
-                "switchover: the PBX is stopped and the VIP removed".to_owned()
+            LeaseState::Handover if self.is_all_gone() => "switchover: the PBX is stopped and the VIP removed",
+            LeaseState::Handover if self.pbx.all_stopped() => "switchover: the PBX is stopped; removing the VIP",
+            LeaseState::Handover => "switchover: stopping the PBX",
+            LeaseState::Holding if self.has_stale_units => "promoting: killing units that still use the previous mount",
+            LeaseState::Holding if !self.address_ready() => "promoting: waiting until the VIP can be added",
+            LeaseState::Holding if self.has_address_fault() || self.reach.gives_up() => {
+                "active, but phones may not reach the VIP"
             }
-            LeaseState::Handover if self.pbx.all_stopped() => {
-                "switchover: the PBX is stopped; removing the VIP".to_owned()
-            }
-            LeaseState::Handover => "switchover: stopping the PBX".to_owned(),
-            LeaseState::Holding if self.has_stale_units => {
-                "promoting: killing units that still use the previous mount".to_owned()
-            }
-            LeaseState::Holding if !self.address_ready() => "promoting: waiting until the VIP can be added".to_owned(),
-            LeaseState::Holding if self.is_vip_unreachable() => "active, but phones may not reach the VIP".to_owned(),
             LeaseState::Holding if self.commands.is_pending(VipCommand::Acquire) => {
-                "active: waiting for the VIP's acquire command".to_owned()
+                "active: waiting for the VIP's acquire command"
             }
-            LeaseState::Holding => self.pbx.phase(),
-        }
+            LeaseState::Holding => return self.pbx.phase(),
+        };
+        phase.to_owned()
     }
 
     /// Passes the event to the part of the state that it concerns.
@@ -666,10 +630,8 @@ impl Core {
                 intervention,
             } => self.pbx.hear_intervention(now, unit, service.as_deref(), intervention),
             Event::StartSkipped { unit } => self.hear_skipped_start(now, unit),
-            Event::Shutdown | Event::Restart => {
-                let is_restart = matches!(event, Event::Restart);
-                self.hear_exit(now.boot, is_restart);
-            }
+            Event::Shutdown => self.hear_exit(now.boot, false),
+            Event::Restart => self.hear_exit(now.boot, true),
         }
     }
 
@@ -856,12 +818,11 @@ impl Core {
     /// Confirms the role's term as released once its VIPs and units are gone. The next holder need not wait for the VIP
     /// to expire then.
     fn update_released_term(&mut self, lease_state: LeaseState) {
-        let is_all_gone = self.pbx.all_stopped() && self.address_gone();
         match lease_state {
             // Only a switchover waits for the `release` command. A node that has lost the role may be cut off from the
             // API that this command calls.
             LeaseState::Handover if self.commands.is_pending(VipCommand::Release) => {}
-            LeaseState::Idle | LeaseState::Lost | LeaseState::Handover if is_all_gone => {
+            LeaseState::Idle | LeaseState::Lost | LeaseState::Handover if self.is_all_gone() => {
                 self.released_term = self.released_term.max(self.role_term);
             }
             // This node has the role. If it has resumed a term that it had released, withdraw that confirmation.
@@ -895,11 +856,6 @@ impl Core {
         self.address.as_ref().is_none_or(Address::ready) && self.additional.are_ready_or_faulty()
     }
 
-    /// Returns true if a VIP has a fault, or if the network checks ask for a failover.
-    fn is_vip_unreachable(&self) -> bool {
-        self.has_address_fault() || self.reach.gives_up()
-    }
-
     fn has_address_fault(&self) -> bool {
         self.address.as_ref().is_some_and(Address::is_unreachable)
             || self.additional.has_fault()
@@ -908,5 +864,10 @@ impl Core {
 
     fn address_gone(&self) -> bool {
         self.addresses().all(Address::gone)
+    }
+
+    /// Returns true if neither a VIP nor anything of the PBX is left on this node.
+    fn is_all_gone(&self) -> bool {
+        self.pbx.all_stopped() && self.address_gone()
     }
 }

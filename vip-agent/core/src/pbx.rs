@@ -76,6 +76,7 @@ struct Failure {
 }
 
 /// The state of all units on this node.
+#[derive(Default)]
 pub struct Pbx {
     /// The units in the order of the configuration. Each comes after its dependencies.
     units: Vec<UnitTracker>,
@@ -96,12 +97,8 @@ impl Pbx {
         let units = policies.into_iter().enumerate();
         Self {
             units: units.map(|(id, policy)| UnitTracker::new(id, policy, now)).collect(),
-            retiring: Vec::new(),
             dependencies,
-            goal: Goal::Leave,
-            limits: Limits::default(),
-            all_healthy_since: None,
-            failure: None,
+            ..Self::default()
         }
     }
 

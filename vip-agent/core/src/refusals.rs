@@ -26,9 +26,11 @@ use crate::unit::State;
 const DROPPED_FOR: Duration = Duration::from_secs(30);
 
 /// What happens to the kernel's refusals.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Refusals {
-    /// Refusals are sent by rule 4. This agent has yet to see all critical units healthy, or any of them down.
+    /// Refusals are sent by rule 4. This agent has yet to see all critical units healthy, or any of them down. The
+    /// units may run already, left by an earlier agent, and taking them over does not count as a start.
+    #[default]
     Adopting,
     Sent,
     /// Refusals are dropped. The 30 s do not count yet, because there is no VIP at which a caller could wait.

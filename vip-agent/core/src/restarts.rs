@@ -11,7 +11,7 @@ use crate::clock::BootMs;
 const BACKOFF_FIRST: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Restarts {
     limit: usize,
     window: Duration,
@@ -26,8 +26,7 @@ impl Restarts {
         Self {
             limit: limit as usize,
             window,
-            recent: VecDeque::new(),
-            backoffs: 0,
+            ..Self::default()
         }
     }
 

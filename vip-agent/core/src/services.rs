@@ -31,6 +31,7 @@ pub(super) enum Action {
     RestartUnit(String),
 }
 
+#[derive(Default)]
 struct Service {
     seen: ServiceSeen,
     probe_error: Option<String>,
@@ -64,23 +65,10 @@ struct Service {
 impl Service {
     fn new(policy: &Unit, now: BootMs) -> Self {
         Self {
-            seen: ServiceSeen::default(),
-            probe_error: None,
-            failures: 0,
-            up_since: None,
             judged_from: now,
-            start_limit: StartLimit::default(),
             restarts: Restarts::new(policy.restarts, policy.restart_window),
-            exhausted: None,
-            retry_at: None,
-            is_restart_ordered: false,
             is_start_due: true,
-            has_crashed: false,
-            is_restart_unconfirmed: false,
-            job: None,
-            checks_from: 0,
-            is_left_alone: false,
-            is_excused: false,
+            ..Self::default()
         }
     }
 
@@ -542,7 +530,7 @@ impl Services {
                 None => UnitState::Healthy,
                 Some(_) if service.is_left_alone && service.seen.fault.is_some() => UnitState::Stopped,
                 Some(_) if service.exhausted.is_some() => UnitState::Failed,
-                Some(_) if service.up_since.is_none() && service.seen.fault.is_none() => UnitState::Starting,
+                Some(_) if service.has_live_start() => UnitState::Starting,
                 Some(_) => UnitState::Unhealthy,
             }
             .name(),

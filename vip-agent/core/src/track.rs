@@ -200,13 +200,11 @@ impl UnitTracker {
         self.services.restart_grace(now.boot);
         self.probes.forget();
         // An earlier probe may have failed for a reason that is gone, such as a suspended file system.
-        let episode = &mut self.episode;
-        episode.pending_check = None;
-        episode.check_requested_at = None;
+        self.check_anew();
         match goal {
             Goal::Run | Goal::Leave | Goal::Hold => {
-                episode.seen = None;
-                episode.failures = 0;
+                self.episode.seen = None;
+                self.episode.failures = 0;
             }
             Goal::Stop | Goal::Kill => {
                 self.exhausted = None;
@@ -230,11 +228,9 @@ impl UnitTracker {
         self.services.restart_grace(now.boot);
         self.probes.forget();
         self.policy = policy;
-        let episode = &mut self.episode;
-        episode.pending_check = None;
-        episode.check_requested_at = None;
-        episode.seen = None;
-        episode.failures = 0;
+        self.check_anew();
+        self.episode.seen = None;
+        self.episode.failures = 0;
         if self.state == State::Starting {
             self.judged_from = now.boot;
         }
@@ -487,8 +483,7 @@ impl UnitTracker {
             _ => {}
         }
         // A check that was requested while the job ran is out of date.
-        self.episode.pending_check = None;
-        self.episode.check_requested_at = None;
+        self.check_anew();
         self.episode.seen = None;
     }
 
@@ -609,6 +604,19 @@ impl UnitTracker {
             self.episode.check_requested_at = Some(now);
             self.episode.is_check_conclusive = self.dependencies == Dependencies::Healthy;
         }
+    }
+
+    /// Discards the answer of the check that is under way, and makes the next check due at once.
+    fn check_anew(&mut self) {
+        self.episode.pending_check = None;
+        self.episode.check_requested_at = None;
+    }
+
+    /// Gives the unit and its services a new grace period.
+    fn restart_grace(&mut self, now: BootMs) {
+        self.judged_from = now;
+        self.episode.failures = 0;
+        self.services.restart_grace(now);
     }
 
     /// Returns why the unit's state cannot be determined, if that has lasted for `at_least`.

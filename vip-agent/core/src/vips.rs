@@ -126,7 +126,7 @@ impl Core {
         let calm = match self.lease_state(now) {
             _ if self.is_shutting_down || self.exit_notice.is_some() => Duration::ZERO,
             _ if self.commands.reacquire.lifts_source(now) => Duration::ZERO,
-            LeaseState::Idle | LeaseState::Lost if self.pbx.all_stopped() && self.address_gone() => IDLE_TICK,
+            LeaseState::Idle | LeaseState::Lost if self.is_all_gone() => IDLE_TICK,
             LeaseState::Holding => {
                 let lease_left = self.facts.as_ref().map(|facts| facts.lease_left(now));
                 let addresses = self.addresses().map(|address| address.may_sleep_for(now));
@@ -229,7 +229,7 @@ impl Core {
             LeaseState::Suspended if self.is_stalled(now) => lease_until,
             // The time is never in the future, and never zero, which would open the gate.
             LeaseState::Held => Some(BootMs(now.0 - now.0 % CLOSE_AGAIN_MS).max(BootMs(1))),
-            _ if self.address_gone() && self.pbx.all_stopped() => Some(BootMs(0)),
+            _ if self.is_all_gone() => Some(BootMs(0)),
             // Close the gate at once, or keep the earlier time at which it has closed.
             _ => Some(self.gate_closes_at.filter(|at| at.0 > 0).map_or(now, |at| at.min(now))),
         };

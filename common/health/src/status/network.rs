@@ -64,17 +64,12 @@ impl<'a> Links<'a> {
             cluster,
             failures: Vec::new(),
         };
-        for from in links.reporters() {
+        for from in cluster.answering() {
             for to in &cluster.nodes {
                 links.failures.extend(links.failure(from, to));
             }
         }
         links
-    }
-
-    /// Returns the nodes whose reports about their links are current.
-    fn reporters(&self) -> impl Iterator<Item = &'a Node<'a>> + use<'a> {
-        self.cluster.nodes.iter().filter(|node| node.reachable)
     }
 
     /// Returns the connections from one node to another that fail although both nodes are running.
@@ -111,7 +106,7 @@ impl<'a> Links<'a> {
 
     /// Returns true if the node has been in contact with at least one other node for `SETTLE_MS`.
     pub(super) fn has_settled(&self, node: &Node<'_>) -> bool {
-        self.reporters().any(|reporter| {
+        self.cluster.answering().any(|reporter| {
             let mut links = reporter.status.links.iter();
             links.any(|link| (reporter.name == node.name || link.peer == node.name) && link.heard_for_ms >= SETTLE_MS)
         })
@@ -123,7 +118,8 @@ impl<'a> Links<'a> {
             return node.reachable;
         }
         let now = self
-            .reporters()
+            .cluster
+            .answering()
             .map(|reporter| reporter.last_heard_unix_ms)
             .max()
             .unwrap_or(0);
@@ -141,7 +137,7 @@ impl<'a> Links<'a> {
             let control = asked.link(node.name).and_then(|link| link.control.as_ref());
             self.has_settled(asked) && control.is_some_and(|connection| !connection.error.is_empty())
         });
-        is_explained && self.has_settled(node) && self.reporters().filter_map(last_sign_of_life).any(is_current)
+        is_explained && self.has_settled(node) && self.cluster.answering().filter_map(last_sign_of_life).any(is_current)
     }
 
     /// Returns true if a replication connection between this standby and the leader is reported as down.

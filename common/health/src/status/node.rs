@@ -57,9 +57,7 @@ fn role_problem(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Problem> {
     Some(match node.role {
         Role::Unspecified | Role::Starting => {
             let advice = format!("It joins the cluster automatically. If this lasts, {journal}.");
-            Problem::new(Kind::NodeStarting, format!("{name} is starting and recovers its store"))
-                .advise(advice)
-                .needs_action(false)
+            Problem::new(Kind::NodeStarting, format!("{name} is starting and recovers its store")).advise(advice)
         }
         Role::Promoting => {
             let advice = format!("It serves in a moment. If this lasts, {journal}.");
@@ -67,7 +65,6 @@ fn role_problem(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Problem> {
             Problem::new(Kind::SwitchoverInProgress, summary)
                 .severity(severity)
                 .advise(advice)
-                .needs_action(false)
         }
         Role::Handover => {
             let advice = "Wait. The PBX is stopped gracefully and then starts on the new active node.";
@@ -75,7 +72,6 @@ fn role_problem(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Problem> {
             Problem::new(Kind::SwitchoverInProgress, summary)
                 .severity(severity)
                 .advise(advice)
-                .needs_action(false)
         }
         Role::Suspended => {
             if let Some(held) = node.problem(Kind::PbxHeld) {

@@ -72,10 +72,7 @@ fn removed_node(node: &Node<'_>) -> Problem {
     let name = node.name;
     let summary = format!("{name} was removed from the cluster, so both remaining nodes are required");
     let advice = format!("Add a machine in its place with `holdfast node replace {name} --ca DIR`.");
-    Problem::new(Kind::NodeRemoved, summary)
-        .advise(advice)
-        .on(name)
-        .needs_action(false)
+    Problem::new(Kind::NodeRemoved, summary).advise(advice).on(name)
 }
 
 fn unreachable(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {

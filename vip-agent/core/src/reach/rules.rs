@@ -229,7 +229,9 @@ impl Reach {
         if witnesses.is_empty() || witnesses.iter().any(|peer| state(peer, name) != State::Failing) {
             return false;
         }
-        verdict.fails_from_outside |= witnesses.iter().any(|peer| !peer.no_witness_of.contains(name));
+        let counts = |peer: &&&ReachReport| !peer.no_witness_of.contains(name);
+        let counted = witnesses.iter().filter(counts).count();
+        verdict.fails_from_outside |= counted > 0;
         let from = names(&witnesses);
         if !self.has_passed_outside(name) {
             let what =
@@ -247,10 +249,6 @@ impl Reach {
         }
         let what = format!("{name} answers on this node, but no longer answers {from}");
         verdict.add(Kind::VipServiceBlocked, name, what);
-        let counted = witnesses
-            .iter()
-            .filter(|peer| !peer.no_witness_of.contains(name))
-            .count();
         let has_stand_in = counted == 1
             && self.possible_witnesses(name) == 1
             && self.audiences.get(name).is_some_and(|audience| audience.was_asked(now));

@@ -48,8 +48,7 @@ impl UnitTracker {
         } else if was_down && (self.episode.failures > 0 || self.services.is_any_failing()) {
             // The check that is under way began while a dependency was down and cannot count. Request the next one at
             // once.
-            self.episode.pending_check = None;
-            self.episode.check_requested_at = None;
+            self.check_anew();
         }
     }
 

@@ -37,8 +37,7 @@ impl UnitTracker {
             self.interventions
                 .observe(part, Some(intervention), true, self.goal != Goal::Kill, now);
             // A check that is under way may have seen the earlier state.
-            self.episode.pending_check = None;
-            self.episode.check_requested_at = None;
+            self.check_anew();
         }
     }
 

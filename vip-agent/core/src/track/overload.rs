@@ -46,9 +46,7 @@ impl UnitTracker {
             limit.is_some_and(|limit| now.since(*self.episode.overloaded_since.get_or_insert(now)) < limit)
         };
         if is_spared {
-            self.judged_from = now;
-            self.episode.failures = 0;
-            self.services.restart_grace(now);
+            self.restart_grace(now);
         }
     }
 

@@ -90,9 +90,7 @@ impl UnitTracker {
         let is_down_on_purpose = self.is_down_on_purpose();
         if is_down_on_purpose {
             // Any probe may fail for that reason, so only the crash of another service counts.
-            self.judged_from = now;
-            self.episode.failures = 0;
-            self.services.restart_grace(now);
+            self.restart_grace(now);
         }
 
         // The restarts that an operator has ordered come before the test for maintenance, because they apply then too.
@@ -116,9 +114,7 @@ impl UnitTracker {
             }
         } else if is_upgrading {
             // Restarting it would not help. It gets a new grace period when the upgrade has ended.
-            self.judged_from = now;
-            self.episode.failures = 0;
-            self.services.restart_grace(now);
+            self.restart_grace(now);
             self.crashes.forget_uncounted();
         } else if !context.dependencies_up {
             self.wait_for_dependencies(now);
@@ -416,9 +412,7 @@ impl UnitTracker {
     /// Gives the unit its full restart budget and a new grace period. A failed unit is retried at once.
     pub(crate) fn forget_failures(&mut self, now: Now) {
         self.reset_budget();
-        self.services.restart_grace(now.boot);
-        self.judged_from = now.boot;
-        self.episode.failures = 0;
+        self.restart_grace(now.boot);
         if self.state == State::Failed {
             self.episode.again_at = None;
         }
