@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_health::catalog::Finding;
 use proptest::prelude::*;
 
-use super::world::{Service, World, unit};
+use super::world::{World, unit};
 use super::*;
 
 const TERM: u64 = 7;
@@ -44,18 +44,10 @@ impl World {
 
 /// Service 1 depends on service 0. Service 2 is not critical.
 fn with_services() -> World {
-    let service = |id: u16| Service {
-        seen: ServiceSeen {
-            id,
-            name: format!("s{id}"),
-            critical: id < 2,
-            depends_on: Vec::from_iter((id == 1).then_some(0)),
-            ..ServiceSeen::default()
-        },
-        ..Service::default()
-    };
     let mut world = World::new(1);
-    world.services = (0..3).map(service).collect();
+    world.add_service("s0", true, &[]);
+    world.add_service("s1", true, &[0]);
+    world.add_service("s2", false, &[]);
     world
 }
 

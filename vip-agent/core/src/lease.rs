@@ -37,6 +37,7 @@ impl Orders {
 
 /// One message of the daemon to the agent, and the time of its arrival. Other crates have unrelated types of this name.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(test, derive(Default))]
 pub struct Facts {
     /// A node without a role counts as `Standby`, even if it is starting, catching up, a candidate or halted.
     pub role: Role,
@@ -190,24 +191,9 @@ mod tests {
             role,
             term: 7,
             lease_until: (lease_until > 0).then_some(BootMs(lease_until)),
-            gate_needed_after: None,
-            vip_not_before: BootMs(0),
             writable: true,
-            active: String::new(),
-            grace_until: None,
             heard: BootMs(1000),
-            orders: Orders::default(),
-            stable_elsewhere: false,
-            hold: Duration::ZERO,
-            stalled: false,
-            node: String::new(),
-            records: HashMap::new(),
-            part_restarts: HashMap::new(),
-            began_empty: false,
-            is_alone: false,
-            mount_is_scanned: false,
-            is_full: false,
-            mount: (0, 0),
+            ..Facts::default()
         }
     }
 
@@ -240,17 +226,9 @@ mod tests {
 
     #[test]
     fn a_handover_without_a_lease_has_no_file_system_to_stop_on() {
-        assert_eq!(
-            facts(Role::Handover, 1500).lease_state(BootMs(1400), GRACE),
-            LeaseState::Handover
-        );
-        assert_eq!(
-            facts(Role::Handover, 1500).lease_state(BootMs(1600), GRACE),
-            LeaseState::Suspended
-        );
-        assert_eq!(
-            facts(Role::Handover, 1500).lease_state(BootMs(4600), GRACE),
-            LeaseState::Lost
-        );
+        let facts = facts(Role::Handover, 1500);
+        assert_eq!(facts.lease_state(BootMs(1400), GRACE), LeaseState::Handover);
+        assert_eq!(facts.lease_state(BootMs(1600), GRACE), LeaseState::Suspended);
+        assert_eq!(facts.lease_state(BootMs(4600), GRACE), LeaseState::Lost);
     }
 }

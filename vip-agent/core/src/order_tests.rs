@@ -7,11 +7,6 @@ fn run(world: &mut World, millis: u64) {
     world.pass_leased(Role::Active, 7, millis);
 }
 
-fn order_stop(world: &mut World, stopped: bool) {
-    world.orders.stopped = stopped;
-    world.orders.stop_revision += 1;
-}
-
 fn fail_over_to_here(world: &mut World, term: u64) {
     world.hear(Role::Standby, term - 1, 0);
     world.pass(1000);
@@ -23,13 +18,13 @@ fn fail_over_to_here(world: &mut World, term: u64) {
 #[test]
 fn a_stopped_pbx_keeps_the_vip_and_stays_stopped_through_a_failover() {
     let mut world = World::new(2).activated();
-    order_stop(&mut world, true);
+    world.order_stop(true);
     run(&mut world, 2000);
     assert_eq!(world.verbs(), [(1, Verb::Stop), (0, Verb::Stop)]);
     assert!(world.core.vip_held() && world.core.released_term() < 7);
     fail_over_to_here(&mut world, 9);
     assert_eq!((world.verbs(), world.core.vip_held()), (vec![], true));
-    order_stop(&mut world, false);
+    world.order_stop(false);
     world.pass_leased(Role::Active, 9, 1000);
     assert_eq!(world.verbs(), [(0, Verb::Start), (1, Verb::Start)]);
 }
@@ -66,7 +61,7 @@ fn an_order_that_arrives_between_two_agents_is_carried_out_once() {
 
     second.orders.maintenance = true;
     run(&mut second, 1000);
-    order_stop(&mut second, true);
+    second.order_stop(true);
     let mut third = successor(&second);
     assert_eq!(third.state(0), "unknown");
     run(&mut third, 5000);
@@ -149,7 +144,7 @@ fn an_agent_that_starts_during_maintenance_starts_nothing_until_it_is_told_to() 
     world.orders.maintenance = true;
     run(&mut world, 3000);
     assert_eq!(world.verbs(), []);
-    order_stop(&mut world, false);
+    world.order_stop(false);
     run(&mut world, 1000);
     assert_eq!(world.verbs(), [(0, Verb::Start)]);
 }
@@ -159,7 +154,7 @@ fn a_stopped_pbx_that_is_started_by_hand_is_stopped_again_except_during_maintena
     for (maintenance, expected) in [(false, vec![(0, Verb::Stop)]), (true, vec![])] {
         let mut world = World::new(1).activated();
         world.orders.maintenance = maintenance;
-        order_stop(&mut world, true);
+        world.order_stop(true);
         run(&mut world, 1000);
         assert_eq!(world.verbs(), [(0, Verb::Stop)]);
         world.running[0] = true;

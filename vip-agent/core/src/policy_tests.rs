@@ -13,10 +13,6 @@ fn run(world: &mut World, millis: u64) {
     world.pass_leased(Role::Active, 7, millis);
 }
 
-fn has_failed(world: &World) -> bool {
-    world.core.pbx_failed(at(world.now))
-}
-
 fn after(name: &str, others: &[&str]) -> Unit {
     Unit {
         after: Some(others.iter().map(|other| (*other).to_owned()).collect()),
@@ -31,13 +27,13 @@ fn an_unhealthy_unit_is_killed_and_restarted_and_then_moves_the_role_although_it
         world.pass_long(Role::Active, 7, healthy_ms);
         world.sick[0] = true;
         run(&mut world, 1400);
-        assert_eq!((world.verbs(), has_failed(&world)), (RESTART.to_vec(), false));
+        assert_eq!((world.verbs(), world.has_failed()), (RESTART.to_vec(), false));
         run(&mut world, 3000);
         assert_eq!((world.state(0), world.state(1)), ("failed", "healthy"));
-        assert!(world.running[0] && has_failed(&world) && world.has_alarm("pbx has failed"));
+        assert!(world.running[0] && world.has_failed() && world.has_alarm("pbx has failed"));
         world.sick[0] = false;
         run(&mut world, 1000);
-        assert!(!has_failed(&world) && !world.has_alarm("failed"));
+        assert!(!world.has_failed() && !world.has_alarm("failed"));
         assert_eq!(world.core.not_eligible_because(at(world.now)), [""; 0]);
     }
 }
@@ -56,7 +52,7 @@ fn only_restarts_within_the_window_count() {
     }
     world.running[0] = false;
     run(&mut world, 1000);
-    assert_eq!((world.verbs(), has_failed(&world)), (vec![], true));
+    assert_eq!((world.verbs(), world.has_failed()), (vec![], true));
 }
 
 #[test]
@@ -82,7 +78,7 @@ fn retries_back_off_to_one_in_five_minutes() {
     world.take();
     let starts = [330_000, 3_030_000].map(|millis| {
         world.pass_long(Role::Active, 7, millis);
-        assert!(has_failed(&world) && world.has_alarm("pbx has failed"));
+        assert!(world.has_failed() && world.has_alarm("pbx has failed"));
         world.verbs().iter().filter(|(_, verb)| *verb == Verb::Start).count()
     });
     assert_eq!(starts, [6, 10], "after 5, 10, 20, 40, 80 and 160 s, then every 300 s");
@@ -133,7 +129,7 @@ fn a_non_critical_unit_is_retried_and_reported_and_disturbs_nothing() {
         verbs.len() >= 4 && verbs.iter().all(|(unit, _)| *unit == 0),
         "{verbs:?}"
     );
-    assert!(!has_failed(&world) && world.has_alarm("non-critical unit board"));
+    assert!(!world.has_failed() && world.has_alarm("non-critical unit board"));
     assert_eq!(world.core.not_eligible_because(at(world.now)), [""; 0]);
 }
 

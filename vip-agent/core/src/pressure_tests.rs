@@ -3,7 +3,7 @@
 use holdfast_proto::control::{ReachCheck, ReachReport, reach_check};
 
 use super::reach::Input;
-use super::world::{Service, World, unit};
+use super::world::{World, unit};
 use super::*;
 use crate::ProbeCause;
 
@@ -14,16 +14,9 @@ fn hung_start(is_service: bool) -> World {
         ..unit("u0")
     }]);
     world.sick[0] = !is_service;
-    let seen = ServiceSeen {
-        name: "sip".into(),
-        critical: true,
-        ..ServiceSeen::default()
-    };
-    world.services.extend(is_service.then(|| Service {
-        seen,
-        never_starts: true,
-        ..Service::default()
-    }));
+    if is_service {
+        world.add_service("sip", true, &[]).never_starts = true;
+    }
     world.activated()
 }
 
@@ -164,15 +157,7 @@ fn without_call_count(is_service: bool) -> World {
         ..unit("u0")
     }]);
     if is_service {
-        let seen = ServiceSeen {
-            name: "sip".into(),
-            critical: true,
-            ..ServiceSeen::default()
-        };
-        world.services.push(Service {
-            seen,
-            ..Service::default()
-        });
+        world.add_service("sip", true, &[]);
     }
     world.are_calls_unknown = true;
     world.cause = ProbeCause::Busy;

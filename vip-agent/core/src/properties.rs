@@ -131,10 +131,7 @@ fn happens(world: &mut World, term: &mut u64, happening: &Happening) {
         }
         Happening::Breaks(id) => world.services[id].seen.fault = Some("it has exited".to_owned()),
         Happening::Maintenance(on) => world.orders.maintenance = on,
-        Happening::Stop(on) => {
-            world.orders.stopped = on;
-            world.orders.stop_revision += 1;
-        }
+        Happening::Stop(on) => world.order_stop(on),
         Happening::Restart => world.orders.restart_revision += 1,
         Happening::Clear => world.orders.clear_revision += 1,
         Happening::Shutdown => world.step(Event::Shutdown),

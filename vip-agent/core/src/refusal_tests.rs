@@ -160,11 +160,9 @@ fn a_non_critical_unit_keeps_no_caller_waiting() {
 #[test]
 fn callers_are_refused_after_pbx_stop_and_wait_again_after_pbx_start() {
     let mut world = starting(slow_units());
-    world.orders.stopped = true;
-    world.orders.stop_revision += 1;
+    world.order_stop(true);
     assert_eq!(dropped_ms(&mut world, 2000), 0);
-    world.orders.stopped = false;
-    world.orders.stop_revision += 1;
+    world.order_stop(false);
     assert_eq!(dropped_ms(&mut world, 2 * LIMIT_MS), LIMIT_MS);
 }
 

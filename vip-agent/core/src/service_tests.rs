@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::world::{Service, World, at, unit};
+use super::world::{World, unit};
 use super::*;
 
 /// Each service is given as whether it is critical, and what it depends on. Each probe names a service or none.
@@ -12,18 +12,8 @@ fn stack(services: &[(bool, Vec<u16>)], probes: impl IntoIterator<Item = Option<
         probes: probes.into_iter().map(probe).collect(),
         ..unit("pbx")
     }]);
-    for (id, (critical, depends_on)) in (0..).zip(services.iter().cloned()) {
-        let seen = ServiceSeen {
-            id,
-            name: format!("s{id}"),
-            critical,
-            depends_on,
-            ..ServiceSeen::default()
-        };
-        world.services.push(Service {
-            seen,
-            ..Service::default()
-        });
+    for (id, (critical, depends_on)) in services.iter().enumerate() {
+        world.add_service(&format!("s{id}"), *critical, depends_on);
     }
     world
 }
@@ -44,10 +34,6 @@ impl World {
 
     fn crash(&mut self, id: usize) {
         self.services[id].seen.fault = Some("it has exited".to_owned());
-    }
-
-    fn has_failed(&self) -> bool {
-        self.core.pbx_failed(at(self.now))
     }
 }
 

@@ -4,16 +4,7 @@ use super::world::{World, at};
 use super::*;
 
 fn active(units: usize) -> World {
-    activated(World::new(units))
-}
-
-fn activated(mut world: World) -> World {
-    world.pass(100);
-    world.hear(Role::Standby, 6, 0);
-    world.pass(100);
-    world.pass_leased(Role::Promoting, 7, 1000);
-    world.pass_leased(Role::Active, 7, 2000);
-    world
+    World::new(units).activated()
 }
 
 fn position(duties: &[Duty], wanted: impl Fn(&Duty) -> bool) -> usize {
@@ -26,7 +17,8 @@ fn is_start(of: usize) -> impl Fn(&Duty) -> bool {
 
 #[test]
 fn a_promotion_adds_the_vip_announces_it_sets_the_source_and_then_starts_units() {
-    let mut world = active(2);
+    let mut world = World::new(2);
+    world.promote();
     let duties = world.take();
     let add = position(&duties, |duty| *duty == Duty::AddVip);
     let announce = position(&duties, |duty| *duty == Duty::Announce);
@@ -43,7 +35,6 @@ fn a_promotion_adds_the_vip_announces_it_sets_the_source_and_then_starts_units()
 #[test]
 fn the_vip_is_announced_periodically() {
     let mut world = active(0);
-    world.take();
     world.pass_leased(Role::Active, 7, 25_000);
     let again = world.take().iter().filter(|duty| **duty == Duty::Announce).count();
     assert!((2..=3).contains(&again), "{again}");
@@ -53,7 +44,6 @@ fn the_vip_is_announced_periodically() {
 #[test]
 fn a_pause_of_the_agent_alone_kills_no_pbx() {
     let mut world = active(1);
-    world.take();
     world.now += 8000;
     world.step(Event::Tick);
     world.now += 20;
@@ -72,7 +62,6 @@ fn a_pause_of_the_agent_alone_kills_no_pbx() {
 #[test]
 fn a_stop_that_failed_is_called_again() {
     let mut world = active(1);
-    world.take();
     world.stop_fails[0] = 1;
     world.sick[0] = true;
     world.pass_leased(Role::Active, 7, 2500);
@@ -172,7 +161,6 @@ fn probes_that_fail_during_the_grace_count_for_nothing() {
 #[test]
 fn a_loss_kills_everything_at_once() {
     let mut world = active(3);
-    world.take();
     world.hear(Role::Lost, 7, 0);
     let duties = world.take();
     assert_eq!(duties[0], Duty::DropVip);
@@ -189,7 +177,6 @@ fn a_loss_kills_everything_at_once() {
 #[test]
 fn a_handover_stops_in_reverse_order_then_drops_then_confirms() {
     let mut world = active(2);
-    world.take();
     world.unit_takes = 300;
     world.hear(Role::Handover, 7, 10_000);
     world.pass(500);
@@ -356,7 +343,6 @@ fn a_unit_that_outlives_its_kill_is_given_up() {
 #[test]
 fn a_unit_with_an_unknown_state_is_left_alone_for_a_minute() {
     let mut world = active(1);
-    world.take();
     let said = |world: &World| world.has_alarm("cannot be determined");
     world.unclear[0] = true;
     world.pass_leased(Role::Active, 7, 10_000);
@@ -403,8 +389,7 @@ fn revive_restarts_only_the_parts_of_a_unit_that_have_ended() {
         control: world::commands(true),
         ..world::unit("pbx")
     };
-    let mut world = activated(World::of(vec![unit]));
-    world.take();
+    let mut world = World::of(vec![unit.clone()]).activated();
     world.revives[0] = true;
     for _ in 0..3 {
         world.sick[0] = true;
@@ -416,11 +401,7 @@ fn revive_restarts_only_the_parts_of_a_unit_that_have_ended() {
     assert_eq!(world.verbs(), [(0, Verb::Abort), (0, Verb::Start)]);
     assert_eq!(world.state(0), "failed");
     // If nothing of the unit runs, a full restart interrupts nothing.
-    let mut world = activated(World::of(vec![Unit {
-        control: world::commands(true),
-        ..world::unit("pbx")
-    }]));
-    world.take();
+    let mut world = World::of(vec![unit]).activated();
     world.running[0] = false;
     world.pass_leased(Role::Active, 7, 2000);
     assert_eq!(world.verbs(), [(0, Verb::Abort), (0, Verb::Start)]);
@@ -505,7 +486,6 @@ fn what_failed_because_the_daemon_died_is_not_held_against_the_node() {
 #[test]
 fn a_unit_that_exits_unasked_is_restarted() {
     let mut world = active(1);
-    world.take();
     world.running[0] = false;
     world.pass_leased(Role::Active, 7, 2000);
     assert_eq!(world.verbs(), [(0, Verb::Abort), (0, Verb::Start)]);

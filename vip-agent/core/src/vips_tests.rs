@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::world::{GRACE, LEASE_MIN, World, at};
+use super::world::{World, at};
 use super::*;
 
 #[test]
@@ -78,15 +78,9 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let policy = Policy {
-            vip: Some(VipPolicy {
-                valid: Duration::from_secs(1),
-                renew_every: Duration::from_millis(200),
-                renew_min_lease: LEASE_MIN,
-            }),
             additional_vips: vec!["fd00::9/64".to_owned()],
             vip_command_attempts: 2,
-            units: Vec::new(),
-            grace: GRACE,
+            ..world::policy(Vec::new())
         };
         Self {
             core: Core::new(policy, at(1000)),

@@ -9,8 +9,8 @@ use holdfast_config::{Health, Probe, UnitControl};
 use super::*;
 use crate::lease::Orders;
 
-pub(super) const LEASE_MIN: Duration = Duration::from_millis(400);
-pub(super) const GRACE: Duration = Duration::from_secs(3);
+const LEASE_MIN: Duration = Duration::from_millis(400);
+const GRACE: Duration = Duration::from_secs(3);
 const VALID_MS: u64 = 1000;
 
 #[derive(Debug, Clone, Default)]
@@ -30,6 +30,7 @@ impl Service {
 }
 
 /// One node. Each `Vec` of facts about the units is indexed by the unit's id.
+#[derive(Default)]
 pub(super) struct World {
     pub(super) core: Core,
     pub(super) now: u64,
@@ -117,6 +118,21 @@ pub(super) fn unit(name: &str) -> Unit {
     }
 }
 
+/// Returns the policy of a node with one VIP and no commands.
+pub(super) fn policy(units: Vec<Unit>) -> Policy {
+    Policy {
+        vip: Some(VipPolicy {
+            valid: Duration::from_millis(VALID_MS),
+            renew_every: Duration::from_millis(200),
+            renew_min_lease: LEASE_MIN,
+        }),
+        additional_vips: Vec::new(),
+        vip_command_attempts: 0,
+        units,
+        grace: GRACE,
+    }
+}
+
 impl World {
     pub(super) fn new(units: usize) -> Self {
         Self::of((0..units).map(|index| unit(&format!("u{index}"))).collect())
@@ -132,22 +148,10 @@ impl World {
         let mut needs_vip: Vec<bool> = policies.iter().map(|policy| policy.needs_vip).collect();
         needs_vip.resize(units, true);
         let probes = policies.first().map(|it| it.probes.clone()).unwrap_or_default();
-        let policy = Policy {
-            vip: Some(VipPolicy {
-                valid: Duration::from_millis(VALID_MS),
-                renew_every: Duration::from_millis(200),
-                renew_min_lease: LEASE_MIN,
-            }),
-            additional_vips: Vec::new(),
-            vip_command_attempts: 0,
-            units: policies,
-            grace: GRACE,
-        };
         let now = 1_000_000;
         Self {
-            core: Core::new(policy, at(now)),
+            core: Core::new(policy(policies), at(now)),
             now,
-            address_until: None,
             running: vec![false; units],
             sick: vec![false; units],
             immortal: vec![false; units],
@@ -156,35 +160,13 @@ impl World {
             unclear: vec![false; units],
             revives: vec![false; units],
             refuses: vec![false; units],
-            services: Vec::new(),
-            has_calls: false,
-            cause: ProbeCause::Unit,
-            began_empty: false,
-            mount_is_scanned: false,
-            is_full: false,
-            are_calls_unknown: false,
-            is_engine_down: false,
             interventions: vec![None; units],
             frozen: vec![false; units],
-            node: String::new(),
-            records: HashMap::new(),
-            part_restarts: HashMap::new(),
             probes,
-            orders: Orders::default(),
-            stable_elsewhere: false,
-            stall: 0,
             unit_takes: 30,
-            other: (0, 0),
-            asking_since: None,
-            is_resuming: false,
             has_link: true,
-            route_problem: None,
-            source_error: None,
-            is_kernel_slow: false,
-            has_default_route: false,
-            done: Vec::new(),
             needs_vip,
-            pending: BTreeMap::new(),
+            ..Self::default()
         }
     }
 
@@ -196,24 +178,18 @@ impl World {
             role,
             term,
             lease_until: (lease_ms > 0).then(|| BootMs(self.now + lease_ms)),
-            gate_needed_after: None,
-            vip_not_before: BootMs(0),
             writable: true,
-            active: String::new(),
-            grace_until: None,
             heard: BootMs(self.now),
             orders: self.orders,
             stable_elsewhere: self.stable_elsewhere,
-            hold: Duration::ZERO,
-            stalled: false,
             mount: kept.map_or((0, term), |last| last.mount),
             node: self.node.clone(),
             records: self.records.clone(),
             part_restarts: self.part_restarts.clone(),
             began_empty: self.began_empty,
-            is_alone: false,
             mount_is_scanned: self.mount_is_scanned,
             is_full: self.is_full,
+            ..Facts::default()
         }
     }
 
@@ -252,15 +228,46 @@ impl World {
         }
     }
 
-    /// Takes a world that has heard nothing yet through a promotion in term 7, and forgets the duties on the way.
-    pub(super) fn activated(mut self) -> Self {
+    /// Takes a world that has heard nothing yet through a promotion in term 7.
+    pub(super) fn promote(&mut self) {
         self.pass(100);
         self.hear(Role::Standby, 6, 0);
         self.pass(100);
         self.pass_leased(Role::Promoting, 7, 1000);
         self.pass_leased(Role::Active, 7, 2000);
+    }
+
+    /// Promotes the node, and forgets the duties on the way.
+    pub(super) fn activated(mut self) -> Self {
+        self.promote();
         self.take();
         self
+    }
+
+    /// Gives unit 0 a service with the next id.
+    pub(super) fn add_service(&mut self, name: &str, critical: bool, depends_on: &[u16]) -> &mut Service {
+        let seen = ServiceSeen {
+            id: self.services.len() as u16,
+            name: name.to_owned(),
+            critical,
+            depends_on: depends_on.to_vec(),
+            ..ServiceSeen::default()
+        };
+        self.services.push(Service {
+            seen,
+            ..Service::default()
+        });
+        self.services.last_mut().unwrap()
+    }
+
+    /// Gives the order of `holdfast pbx stop`, or ends it.
+    pub(super) fn order_stop(&mut self, stopped: bool) {
+        self.orders.stopped = stopped;
+        self.orders.stop_revision += 1;
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.core.pbx_failed(at(self.now))
     }
 
     pub(super) fn has_alarm(&self, words: &str) -> bool {

@@ -35,6 +35,18 @@ fn refuses(piece: &str, instead: &str, line: usize, key: &str, words: &[&str]) {
     has(&message, words);
 }
 
+/// Checks that this value of a key in `[timers]` is refused.
+fn refuses_timer(key: &str, value: &str, words: &[&str]) {
+    let line = format!("{key} = {value}");
+    refuses("tick_ms = 50", &line, 26, &format!("timers.{key}"), words);
+}
+
+/// Checks that this value of a further key in `[vip]` is refused.
+fn refuses_in_vip(key: &str, value: &str, words: &[&str]) {
+    let lines = format!("130/24\"\n{key} = {value}");
+    refuses("130/24\"", &lines, 30, &format!("vip.{key}"), words);
+}
+
 fn tls_refused(spoil: impl FnOnce(&Directory), line: usize, key: &str, words: &[&str]) {
     let directory = Directory::good();
     spoil(&directory);
@@ -83,13 +95,7 @@ fn unknown_keys() {
         "nodes",
         &["unknown key `nodes`", "`node`"],
     );
-    refuses(
-        "tick_ms = 50",
-        "tick = 50",
-        26,
-        "timers.tick",
-        &["unknown key `tick`", "`tick_ms`"],
-    );
+    refuses_timer("tick", "50", &["unknown key `tick`", "`tick_ms`"]);
     let name = "name = \"n2\"";
     refuses(
         name,
@@ -109,20 +115,12 @@ fn unknown_keys() {
 
 #[test]
 fn wrong_types() {
-    refuses(
-        "tick_ms = 50",
-        "tick_ms = \"50\"",
-        26,
-        "timers.tick_ms",
+    refuses_timer(
+        "tick_ms",
+        "\"50\"",
         &["number of milliseconds, such as 50", "got the string \"50\""],
     );
-    refuses(
-        "tick_ms = 50",
-        "tick_ms = -5",
-        26,
-        "timers.tick_ms",
-        &["expected a whole number", "got -5"],
-    );
+    refuses_timer("tick_ms", "-5", &["expected a whole number", "got -5"]);
 }
 
 #[test]
@@ -148,20 +146,12 @@ fn nodes_that_are_not_distinct() {
         "cluster.nodes[1].name",
         &["\"n1\" twice", "different"],
     );
-    refuses(
-        "10.0.0.133",
-        "10.0.0.132",
-        18,
-        "cluster.nodes[2].address",
-        &["both n2 and n3", "different addresses"],
-    );
-    refuses(
-        "10.0.0.133",
-        "fd00::1",
-        18,
-        "cluster.nodes[2].address",
-        &["families", "all three IPv4"],
-    );
+    for (address, words) in [
+        ("10.0.0.132", ["both n2 and n3", "different addresses"]),
+        ("fd00::1", ["families", "all three IPv4"]),
+    ] {
+        refuses("10.0.0.133", address, 18, "cluster.nodes[2].address", &words);
+    }
 }
 
 #[test]
@@ -173,20 +163,12 @@ fn nodes_that_cannot_be() {
         "cluster.nodes[1].name",
         &["\"N 2\"", "lower-case"],
     );
-    refuses(
-        "10.0.0.132",
-        "pbx2.example",
-        14,
-        "cluster.nodes[1].address",
-        &["got \"pbx2.example\"", "10.0.0.131"],
-    );
-    refuses(
-        "10.0.0.132",
-        "0.0.0.0",
-        14,
-        "cluster.nodes[1].address",
-        &["0.0.0.0", "static IP address"],
-    );
+    for (address, words) in [
+        ("pbx2.example", ["got \"pbx2.example\"", "10.0.0.131"]),
+        ("0.0.0.0", ["0.0.0.0", "static IP address"]),
+    ] {
+        refuses("10.0.0.132", address, 14, "cluster.nodes[1].address", &words);
+    }
     refuses(
         "node = \"n1\"",
         "node = \"n4\"",
@@ -214,78 +196,30 @@ fn nodes_that_cannot_be() {
 
 #[test]
 fn addresses_that_cannot_be_the_vip() {
-    let key = "vip.address";
-    refuses(
-        "10.0.0.130/24",
-        "10.0.1.130/24",
-        29,
-        key,
-        &["outside the network of n1", "all three nodes"],
-    );
-    refuses(
-        "10.0.0.130/24",
-        "10.0.0.130/30",
-        29,
-        key,
-        &["outside the network", "all three nodes"],
-    );
-    refuses(
-        "10.0.0.130/24",
-        "10.0.0.132/24",
-        29,
-        key,
-        &["static address of n2", "free address"],
-    );
-    refuses("10.0.0.130/24", "10.0.0.130", 29, key, &["prefix", "10.0.0.130/24"]);
-    refuses("10.0.0.130/24", "10.0.0.130/33", 29, key, &["prefix", "10.0.0.130/24"]);
-    refuses(
-        "10.0.0.130/24",
-        "10.0.0.255/24",
-        29,
-        key,
-        &["no machine can have", "free address"],
-    );
-    refuses(
-        "10.0.0.130/24\"",
-        "10.0.0.130/24\"\ninterface = \"\"",
-        30,
-        "vip.interface",
-        &["\"\"", "eth0"],
-    );
+    for (address, words) in [
+        ("10.0.1.130/24", ["outside the network of n1", "all three nodes"]),
+        ("10.0.0.130/30", ["outside the network", "all three nodes"]),
+        ("10.0.0.132/24", ["static address of n2", "free address"]),
+        ("10.0.0.130", ["prefix", "10.0.0.130/24"]),
+        ("10.0.0.130/33", ["prefix", "10.0.0.130/24"]),
+        ("10.0.0.255/24", ["no machine can have", "free address"]),
+    ] {
+        refuses("10.0.0.130/24", address, 29, "vip.address", &words);
+    }
+    refuses_in_vip("interface", "\"\"", &["\"\"", "eth0"]);
 }
 
 #[test]
 fn timers_out_of_range() {
-    refuses(
-        "tick_ms = 50",
-        "tick_ms = 5",
-        26,
-        "timers.tick_ms",
-        &["5 ms", "10 to 1000 ms"],
-    );
-    let (key, line) = ("timers.election_ticks", 26);
-    refuses("tick_ms = 50", "election_ticks = 4", line, key, &["got 4", "5 to 1000"]);
-    refuses(
-        "tick_ms = 50",
-        "election_ticks = 6",
-        line,
-        key,
+    refuses_timer("tick_ms", "5", &["5 ms", "10 to 1000 ms"]);
+    refuses_timer("election_ticks", "4", &["got 4", "5 to 1000"]);
+    refuses_timer(
+        "election_ticks",
+        "6",
         &["three times heartbeat_ticks (2)", "at least 7"],
     );
-    refuses(
-        "tick_ms = 50",
-        "heartbeat_ticks = 0",
-        line,
-        "timers.heartbeat_ticks",
-        &["got 0", "1 to 100"],
-    );
-    refuses(
-        "tick_ms = 50",
-        "grace_ms = 90000",
-        line,
-        "timers.grace_ms",
-        &["90000 ms", "0 to 60000 ms"],
-    );
+    refuses_timer("heartbeat_ticks", "0", &["got 0", "1 to 100"]);
+    refuses_timer("grace_ms", "90000", &["90000 ms", "0 to 60000 ms"]);
     let deadline = "[mount]\nrequest_deadline_ms = 2000\n[vip]";
     refuses(
         "[vip]",
@@ -315,9 +249,8 @@ fn a_watchdog_that_cannot_be_used() {
 #[test]
 fn timers_that_break_the_vip_inequality() {
     let key = "vip.renew_min_lease_ms";
-    let vip = |lines: &str| format!("10.0.0.130/24\"\n{lines}");
     let never = ["got 600 ms", "less than 590", "lease 940"];
-    refuses("10.0.0.130/24\"", &vip("renew_min_lease_ms = 600"), 30, key, &never);
+    refuses_in_vip("renew_min_lease_ms", "600", &never);
     // A short tick makes the lease too short for the default `renew_min_lease_ms`. That key is not in the file, so the
     // error has the line of its table.
     refuses(
@@ -328,30 +261,12 @@ fn timers_that_break_the_vip_inequality() {
         &["got 550 ms", "election_ticks"],
     );
     let longer = ["got 1300 ms", "less than 1300"];
-    refuses("10.0.0.130/24\"", &vip("renew_min_lease_ms = 1300"), 30, key, &longer);
+    refuses_in_vip("renew_min_lease_ms", "1300", &longer);
     let third = ["got 400 ms", "at most 333"];
-    refuses(
-        "10.0.0.130/24\"",
-        &vip("renew_every_ms = 400"),
-        30,
-        "vip.renew_every_ms",
-        &third,
-    );
+    refuses_in_vip("renew_every_ms", "400", &third);
     let drift = ["drift apart", "at most 50"];
-    refuses(
-        "tick_ms = 50",
-        "drift_permille = 60",
-        26,
-        "timers.drift_permille",
-        &drift,
-    );
-    refuses(
-        "10.0.0.130/24\"",
-        &vip("valid_s = 4"),
-        30,
-        "vip.valid_s",
-        &["4 s", "1 to 3 s"],
-    );
+    refuses_timer("drift_permille", "60", &drift);
+    refuses_in_vip("valid_s", "4", &["4 s", "1 to 3 s"]);
 }
 
 #[test]
@@ -361,21 +276,14 @@ fn impossible_paths_are_refused() {
     refused("[store]\npath = \"data\"", "store.path", &["\"data\"", "absolute"]);
     refused("[store]\npath = \"/srv/../etc\"", "store.path", &["\"..\"", "absolute"]);
     refused("[mount]\npath = \"/\"", "mount.path", &["\"/\"", "absolute"]);
-    refused(
-        "[mount]\npath = \"/var/lib/holdfast/\"",
-        "mount.path",
-        &["store.path", "two different"],
-    );
-    refused(
-        "[mount]\npath = \"/var/lib/holdfast/mnt\"",
-        "mount.path",
-        &["inside the other", "two different"],
-    );
-    refused(
-        "[mount]\npath = \"/var/lib\"",
-        "mount.path",
-        &["inside the other", "two different"],
-    );
+    for (path, cause) in [
+        ("/var/lib/holdfast/", "store.path"),
+        ("/var/lib/holdfast/mnt", "inside the other"),
+        ("/var/lib", "inside the other"),
+    ] {
+        let table = format!("[mount]\npath = \"{path}\"");
+        refused(&table, "mount.path", &[cause, "two different"]);
+    }
     refused("[store]\nlog_mib = 63", "store.log_mib", &["63 MiB", "64 to 65536 MiB"]);
     refused(
         "[store]\nlog_mib = 65537",
@@ -432,20 +340,15 @@ fn units_that_cannot_be() {
         "unit[1].kill",
         &["a unit with systemd", "only in a unit that has start"],
     );
-    refuses(
-        "portsip.service",
-        "portsip",
-        40,
-        "unit[1].systemd",
-        &["\"portsip\"", "portsip.service"],
-    );
-    refuses(
-        "portsip.service",
-        "postgresql.service",
-        40,
-        "unit[1].systemd",
-        &["has no process", "postgresql@VERSION-CLUSTER.service"],
-    );
+    for (service, words) in [
+        ("portsip", ["\"portsip\"", "portsip.service"]),
+        (
+            "postgresql.service",
+            ["has no process", "postgresql@VERSION-CLUSTER.service"],
+        ),
+    ] {
+        refuses("portsip.service", service, 40, "unit[1].systemd", &words);
+    }
     refuses(
         "127.0.0.1:5432",
         "localhost",
@@ -490,6 +393,7 @@ fn units_that_cannot_be() {
         ),
         ("after = [\"later\"]", "after", ["later", "earlier in this file"]),
         ("compare = [\"etc/pbx\"]", "compare", ["etc/pbx", "absolute"]),
+        ("health_every_ms = 0", "health_every_ms", ["0 ms", "100 to 600000 ms"]),
         ("restarts = 101", "restarts", ["101", "0 to 100"]),
         (
             "critical_services = [\"calls\"]",
@@ -519,46 +423,21 @@ fn units_that_cannot_be() {
         "unit[1].compose",
         &["pbx.yml", "absolute"],
     );
-    let never = format!("{tcp}\nhealth_every_ms = 0");
-    refuses(
-        tcp,
-        &never,
-        37,
-        "unit[0].health_every_ms",
-        &["0 ms", "100 to 600000 ms"],
-    );
 }
 
 #[test]
 fn files_that_are_missing_or_no_certificates() {
-    let remove = |name: &'static str| move |directory: &Directory| fs::remove_file(directory.path(name)).unwrap();
-    tls_refused(
-        remove("ca.pem"),
-        21,
-        "tls.ca",
-        &["ca.pem cannot be read", "holdfast init"],
-    );
-    tls_refused(
-        remove("node.pem"),
-        22,
-        "tls.cert",
-        &["node.pem cannot be read", "holdfast init"],
-    );
-    tls_refused(
-        remove("node.key"),
-        23,
-        "tls.key",
-        &["node.key cannot be read", "holdfast init"],
-    );
-    let garbage = |name: &'static str| move |directory: &Directory| fs::write(directory.path(name), "garbage").unwrap();
-    tls_refused(garbage("ca.pem"), 21, "tls.ca", &["expected a certificate in PEM form"]);
-    tls_refused(
-        garbage("node.pem"),
-        22,
-        "tls.cert",
-        &["expected a certificate in PEM form"],
-    );
-    tls_refused(garbage("node.key"), 23, "tls.key", &["private key in PEM form"]);
+    for (name, line, key, expected) in [
+        ("ca.pem", 21, "tls.ca", "expected a certificate in PEM form"),
+        ("node.pem", 22, "tls.cert", "expected a certificate in PEM form"),
+        ("node.key", 23, "tls.key", "private key in PEM form"),
+    ] {
+        let remove = |directory: &Directory| fs::remove_file(directory.path(name)).unwrap();
+        let unreadable = format!("{name} cannot be read");
+        tls_refused(remove, line, key, &[&unreadable, "holdfast init"]);
+        let spoil = |directory: &Directory| fs::write(directory.path(name), "garbage").unwrap();
+        tls_refused(spoil, line, key, &[expected]);
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ mod intent;
 mod loss;
 mod place;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod timeline;
 
 pub use facts::{Claim, Facts, History, Node, NodeFacts, Orders, Pin, Role, Switchover, Vetoes};

@@ -24,7 +24,7 @@ const OF_EACH_GRADE: [Option<Finding>; 9] = [
     Some(Drained),
 ];
 
-fn facts(role: Role, findings: [Option<Finding>; 3]) -> Facts {
+pub(crate) fn facts(role: Role, findings: [Option<Finding>; 3]) -> Facts {
     let node = |finding: Option<Finding>| NodeFacts {
         priority: 1,
         findings: finding.map(|finding| (finding, LONG_MS)).into_iter().collect(),
@@ -48,6 +48,10 @@ fn pairs() -> impl Iterator<Item = (Option<Finding>, Option<Finding>)> {
         .flat_map(|one| OF_EACH_GRADE.map(|other| (one, other)))
 }
 
+fn triples() -> impl Iterator<Item = [Option<Finding>; 3]> {
+    pairs().flat_map(|(own, one)| OF_EACH_GRADE.map(|other| [own, one, other]))
+}
+
 /// Returns combinations of orders, in which a drain is given before and after each order that pins the role.
 fn orders_in_force() -> Vec<Orders> {
     let pins = [
@@ -60,15 +64,13 @@ fn orders_in_force() -> Vec<Orders> {
     for (stop, maintenance, is_restoring) in pins {
         for (drain, is_waiting) in [(None, false), (None, true), (Some(3), false), (Some(5), false)] {
             all.push(Orders {
-                switchover: None,
                 drain,
                 stop,
                 maintenance,
                 is_restoring,
-                is_stopped_by_hand: false,
-                is_held_by_procedure: false,
                 is_waiting,
                 failback_after_ms: Some(1000),
+                ..Orders::default()
             });
         }
     }
@@ -104,16 +106,13 @@ fn for_each_active(mut check: impl FnMut(&Facts, Node, &Decision)) {
 }
 
 fn for_each_vacancy(mut check: impl FnMut(&Facts, &Decision)) {
-    for (own, (one, other)) in OF_EACH_GRADE
-        .into_iter()
-        .flat_map(|own| pairs().map(move |pair| (own, pair)))
-    {
+    for findings in triples() {
         for claim in [Claim::Elected, Claim::Retained, Claim::Chosen] {
             for (leader, for_ms) in Node::ALL
                 .map(|node| [(node, LAST_RESORT_AFTER_MS - 1), (node, LAST_RESORT_AFTER_MS)])
                 .concat()
             {
-                let mut facts = facts(Role::Vacant { leader, claim, for_ms }, [own, one, other]);
+                let mut facts = facts(Role::Vacant { leader, claim, for_ms }, findings);
                 facts.nodes[1].priority = 2;
                 check(&facts, &place(&facts));
             }
@@ -293,13 +292,10 @@ fn moves_within(duration_ms: u64, visible: [Option<Finding>; 3], hidden: [Option
 #[test]
 fn constant_faults_settle_within_three_moves() {
     let mut most = 0;
-    for (own, (one, other)) in OF_EACH_GRADE
-        .into_iter()
-        .flat_map(|own| pairs().map(move |pair| (own, pair)))
-    {
+    for findings in triples() {
         for fails in 0..8 {
             let hidden = [0, 1, 2].map(|index| (fails >> index & 1 == 1).then_some(PbxFailed));
-            most = most.max(moves_within(LONG_MS, [own, one, other], hidden).len());
+            most = most.max(moves_within(LONG_MS, findings, hidden).len());
         }
     }
     assert_eq!(most, 3);

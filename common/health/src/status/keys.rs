@@ -197,6 +197,15 @@ impl<'a> Key<'a> {
         self.get(orders).map_or(0, |order| order.revision)
     }
 
+    /// Writes the key as the register does.
+    #[cfg(test)]
+    pub(crate) fn write(self, orders: &mut Orders, value: &str) {
+        let order = orders.by_key.entry(self.to_string()).or_default();
+        order.revision += 1;
+        order.on = true;
+        value.clone_into(&mut order.value);
+    }
+
     /// Returns the agent's record that this key stands for, if it is one that this release knows.
     pub fn record(self) -> Option<Record<'a>> {
         match self {

@@ -131,15 +131,8 @@ mod tests {
             // A later `holdfast pbx start` has ended this one.
             (Key::LocalStop("n1"), "4", true),
         ] {
-            let order = Order {
-                on: true,
-                value: value.to_owned(),
-                ..Order::default()
-            };
-            let given = Orders {
-                by_key: [(key.to_string(), order)].into(),
-                ..Orders::default()
-            };
+            let mut given = Orders::default();
+            key.write(&mut given, value);
             for on in [true, false] {
                 assert_eq!(own.may_set(&given, key, on), may_set, "{key} {value:?}");
             }

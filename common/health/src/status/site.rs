@@ -34,8 +34,6 @@ pub fn problems(given: &Orders, sends_alerts: bool, now_unix_ms: u64) -> Vec<Pro
 
 #[cfg(test)]
 mod tests {
-    use holdfast_proto::control::Order;
-
     use super::*;
 
     #[test]
@@ -43,11 +41,7 @@ mod tests {
         let ids = |keys: &[Key<'_>], sends_alerts, now_unix_ms| {
             let mut given = Orders::default();
             for key in keys {
-                let order = Order {
-                    on: true,
-                    ..Order::default()
-                };
-                given.by_key.insert(key.to_string(), order);
+                key.write(&mut given, "");
             }
             let found = problems(&given, sends_alerts, now_unix_ms);
             Vec::from_iter(found.iter().map(Problem::id)).join(" ")

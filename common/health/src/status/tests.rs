@@ -2,13 +2,13 @@
 
 mod recorded;
 
-use crate::placement::{Facts, History, Node, NodeFacts, Vetoes};
+use crate::placement::tests::facts;
+use crate::placement::{Facts, Node};
 use holdfast_proto::control::{
-    AgentReport, ClusterStatus, Connection, CopyProgress, Link, NodeStatus, Notice, Order, Orders, PeerView, Role,
-    UnitStatus,
+    AgentReport, ClusterStatus, Connection, CopyProgress, Link, NodeStatus, Notice, Orders, PeerView, Role, UnitStatus,
 };
 
-use super::{Health, assess, correct_readiness, headline};
+use super::{Health, Key, assess, correct_readiness, headline};
 use crate::catalog::{Finding, Findings, Kind, Problem};
 use crate::status::serving::{Outage, outages};
 use crate::status::view::Cluster;
@@ -33,40 +33,17 @@ impl Scene {
 
     /// Gives the active node the facts of a healthy cluster, with this change.
     fn place(&mut self, change: impl FnOnce(&mut Facts)) {
-        let mut facts = Facts {
-            nodes: [(); 3].map(|()| NodeFacts {
-                priority: 1,
-                ..NodeFacts::default()
-            }),
-            role: crate::placement::Role::Active(Node::ALL[0]),
-            orders: crate::placement::Orders::default(),
-            calls: None,
-            history: History::default(),
-            vetoes: Vetoes::default(),
-            is_alone: false,
-            cut_links: Vec::new(),
-        };
+        let mut facts = facts(crate::placement::Role::Active(Node::ALL[0]), [None; 3]);
+        facts.calls = None;
         change(&mut facts);
         self.node("n1").placement = serde_json::json!(facts).to_string();
     }
 
     /// Puts keys with their values into the register.
     fn register(&mut self, values: &[(&str, &str)]) {
-        let order = |(key, value): &(&str, &str)| {
-            let order = Order {
-                on: true,
-                revision: 1,
-                value: (*value).into(),
-                ..Order::default()
-            };
-            ((*key).to_owned(), order)
-        };
         let asked = self.0.asked.clone();
         self.node(&asked).unix_ms = NOW;
-        self.node(&asked).orders = Some(Orders {
-            by_key: values.iter().map(order).collect(),
-            ..Orders::default()
-        });
+        self.node(&asked).orders = Some(register_with(values));
     }
 
     /// Returns the reasons why n1 does not serve.
@@ -197,6 +174,14 @@ fn healthy_node(name: &str) -> PeerView {
         reachable: true,
         ..PeerView::default()
     }
+}
+
+fn register_with(values: &[(&str, &str)]) -> Orders {
+    let mut orders = Orders::default();
+    for (key, value) in values {
+        Key::parse(key).unwrap().write(&mut orders, value);
+    }
+    orders
 }
 
 fn alarm(id: &str, subject: &str) -> Notice {
@@ -525,16 +510,7 @@ fn whatever_stops_the_service_is_critical_and_reported_once() {
 #[track_caller]
 fn assert_order_gives(key: &str, health: Health, id: &str) {
     let mut scene = Scene::asked_on("n1");
-    let order = Order {
-        value: String::new(),
-        revision: 1,
-        on: true,
-        ..Order::default()
-    };
-    scene.node("n3").orders = Some(Orders {
-        by_key: [(key.to_owned(), order)].into_iter().collect(),
-        ..Default::default()
-    });
+    scene.node("n3").orders = Some(register_with(&[(key, "")]));
     scene.node("n2").could_take_over = id != Kind::NodeDrained.id();
     if id == Kind::PbxStopped.id() {
         for unit in &mut scene.agent("n1").units {

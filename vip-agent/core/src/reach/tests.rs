@@ -181,6 +181,13 @@ impl Model {
         }
     }
 
+    /// Shows node 0 a request from this host to its SIP port, or an answer to that host.
+    fn see_packet(&mut self, host: u8, is_answer: bool) {
+        let (probe, host) = ("SIP".into(), [10, 0, 0, host].into());
+        let now = BootMs(self.now + self.nodes[0].clock_offset);
+        self.nodes[0].reach.hear(now, Input::Traffic { probe, host, is_answer });
+    }
+
     fn is_ready(&self, index: usize) -> bool {
         self.nodes[index].reach.faults_as_standby().next().is_none()
     }
@@ -310,8 +317,7 @@ proptest! {
         let mut model = Model::new(seed, &[]);
         model.nodes[0].faults.push(Firewall);
         let mut packet = |host, is_answer, seconds| {
-            let (probe, host, node) = ("SIP".into(), [10, 0, 0, host].into(), &mut model.nodes[0]);
-            node.reach.hear(BootMs(model.now + node.clock_offset), Input::Traffic { probe, host, is_answer });
+            model.see_packet(host, is_answer);
             model.pass(seconds);
             (model.moves, model.alarms(0).concat())
         };
@@ -328,8 +334,7 @@ proptest! {
         let mut model = Model::new(seed, &[]);
         model.nodes[0].faults.push(Firewall);
         for _ in 0..15 {
-            let (probe, host, node) = ("SIP".into(), [10, 0, 0, 100].into(), &mut model.nodes[0]);
-            node.reach.hear(BootMs(model.now + node.clock_offset), Input::Traffic { probe, host, is_answer: true });
+            model.see_packet(100, true);
             model.pass(1);
         }
         let Reach { targets, probes, routes, report, .. } = std::mem::take(&mut model.nodes[0].reach);
@@ -380,11 +385,7 @@ fn a_phone_that_asks_in_vain_stands_in_for_a_standby_that_is_away() {
         (model.nodes[0].faults, model.nodes[2].faults) = (vec![Firewall], vec![Frozen]);
         model.pass(20);
         for &is_answer in packets {
-            let (probe, host, node) = ("SIP".into(), [10, 0, 0, 100].into(), &mut model.nodes[0]);
-            node.reach.hear(
-                BootMs(model.now + node.clock_offset),
-                Input::Traffic { probe, host, is_answer },
-            );
+            model.see_packet(100, is_answer);
         }
         for calls in [None, Some(1), Some(0)] {
             model.nodes[0].reach.calls = calls;

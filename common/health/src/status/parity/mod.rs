@@ -39,21 +39,13 @@ impl Clears {
 mod tests {
     use super::*;
 
-    /// Writes a key as the register does.
-    pub(super) fn write(orders: &mut Orders, key: Key<'_>, value: String) {
-        let order = orders.by_key.entry(key.to_string()).or_default();
-        order.revision += 1;
-        order.on = true;
-        order.value = value;
-    }
-
     #[test]
     fn a_clear_counts_once_and_only_after_the_first_call() {
         let mut orders = Orders::default();
         let mut clears = Clears::default();
-        write(&mut orders, Key::Clear, String::new());
+        Key::Clear.write(&mut orders, "");
         assert!(!clears.take(&orders));
-        write(&mut orders, Key::Clear, String::new());
+        Key::Clear.write(&mut orders, "");
         assert!(clears.take(&orders));
         assert!(!clears.take(&orders));
     }

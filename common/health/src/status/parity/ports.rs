@@ -125,7 +125,6 @@ pub fn missing_ports(orders: &Orders, node: &str) -> Option<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::write;
     use super::*;
 
     #[derive(Default)]
@@ -144,7 +143,7 @@ mod tests {
                 for node in ["n1", "n2", "n3"] {
                     let watch = self.watches.entry(node).or_default();
                     if let Some(value) = watch.step(self.now_ms, &self.orders, node, node == active, ports.clone()) {
-                        write(&mut self.orders, Key::Ports, value);
+                        Key::Ports.write(&mut self.orders, &value);
                     }
                 }
             }
@@ -185,7 +184,7 @@ mod tests {
         site.run("n1", Some(&[5060, 5061, 8089]), 1);
         assert_eq!(site.run("n1", Some(&[5060, 5061]), 20), None);
         assert!(site.run("n2", Some(&[5060]), 30).unwrap().contains("port 5061,"));
-        write(&mut site.orders, Key::Clear, String::new());
+        Key::Clear.write(&mut site.orders, "");
         assert_eq!(site.run("n2", None, 1), None);
         assert_eq!(site.run("n1", Some(&[5060]), 30), None);
     }
@@ -195,7 +194,7 @@ mod tests {
         let mut site = Site::default();
         site.run("n1", Some(&[5061]), 1);
         site.run("n2", Some(&[]), 5);
-        write(&mut site.orders, Key::Clear, String::new());
+        Key::Clear.write(&mut site.orders, "");
         assert!(site.run("n2", Some(&[]), 30).is_some());
     }
 }

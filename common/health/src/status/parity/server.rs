@@ -129,7 +129,6 @@ impl ServerWatch {
 #[cfg(test)]
 mod tests {
     use super::super::settings::Zone;
-    use super::super::tests::write;
     use super::*;
 
     /// Two servers that share one register.
@@ -153,7 +152,7 @@ mod tests {
                     let is_serving = self.active == Some(index);
                     let value =
                         self.watches[index].step(self.now_ms, &self.orders, &servers, node, settings, is_serving);
-                    write(&mut self.orders, Key::Server(node), value);
+                    Key::Server(node).write(&mut self.orders, &value);
                 }
             }
             [0, 1].map(|index| self.watches[index].problem(false).map(|problem| problem.summary))
@@ -171,7 +170,7 @@ mod tests {
         }
 
         fn clear(&mut self) {
-            write(&mut self.orders, Key::Clear, String::new());
+            Key::Clear.write(&mut self.orders, "");
         }
     }
 
