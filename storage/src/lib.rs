@@ -7,8 +7,8 @@
 //! - [`meta`]: the metadata database with its keys, records and digest;
 //! - [`data`]: the data files and their checksums;
 //! - [`log`]: the log on disk and the effects that its entries hold;
-//! - [`overlay`]: changes that are sequenced and not yet applied;
 //! - [`plan`]: the planner, which turns an operation into effects;
+//! - [`overlay`]: changes that are sequenced and not yet applied;
 //! - [`store`]: reads, checkpoints and the identity of the store;
 //! - [`integrity`]: checks, scrubs and the description of repairs;
 //! - [`snapshot`]: read-only views as of one log index;

@@ -115,7 +115,7 @@ impl Backend for Handle {
     }
 
     fn records(&self, prefix: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>, Failure> {
-        read(self, |store| Ok(store.own_values(prefix, prefix, limit)?))
+        read(self, |store| Ok(store.values(prefix, prefix, limit)?))
     }
 
     fn orphans(&self) -> Result<Vec<Ino>, Failure> {

@@ -306,7 +306,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 self.runs.take(ino);
                 self.write_all_of(ino)?;
                 self.sums
-                    .purge(&self.store.meta, ino, &mut self.range_deletes, &mut self.digest)?;
+                    .cut(&self.store.meta, ino, 0, &mut self.range_deletes, &mut self.digest)?;
                 self.store.data.remove(ino)?;
             }
             Effect::Check { .. } => {}

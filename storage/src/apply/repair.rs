@@ -202,7 +202,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                     if !log_if_failed(&self.store.data.remove(ino)) {
                         return Ok(RepairOutcome::DoesNotHold);
                     }
-                    self.sums.purge(&self.store.meta, ino, &mut changes, &mut self.digest)?;
+                    self.sums
+                        .cut(&self.store.meta, ino, 0, &mut changes, &mut self.digest)?;
                 }
             }
         }

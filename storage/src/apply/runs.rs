@@ -49,10 +49,6 @@ impl Run {
         scratch
     }
 
-    fn len(&self) -> usize {
-        self.len
-    }
-
     /// Adds a newer write that overlaps this run or continues it. Returns false if the write starts before the run,
     /// would leave a gap, or would make the run too long.
     fn join(&mut self, offset: u64, data: &Bytes) -> bool {
@@ -83,9 +79,9 @@ impl Runs {
     /// Adds a write. If it cannot be merged, returns the file's previous run, which the caller must write first.
     pub(super) fn push(&mut self, index: LogIndex, ino: Ino, offset: u64, data: &Bytes) -> Option<Run> {
         if let Some(run) = self.runs.get_mut(&ino) {
-            let before = run.len();
+            let before = run.len;
             if run.join(offset, data) {
-                self.bytes += run.len() - before;
+                self.bytes += run.len - before;
                 return None;
             }
         }
@@ -101,7 +97,7 @@ impl Runs {
     }
 
     fn forget(&mut self, run: Option<Run>) -> Option<Run> {
-        self.bytes -= run.as_ref().map_or(0, Run::len);
+        self.bytes -= run.as_ref().map_or(0, |run| run.len);
         run
     }
 
@@ -127,7 +123,7 @@ mod tests {
             let mut plain = vec![0u8; 1000];
             let mut joined = vec![0u8; 1000];
             let mut runs = Runs::default();
-            let mut put = |run: Run| joined[run.offset as usize..][..run.len()].copy_from_slice(run.assemble(&mut Vec::new()));
+            let mut put = |run: Run| joined[run.offset as usize..][..run.len].copy_from_slice(run.assemble(&mut Vec::new()));
             for (number, (at, len, fill)) in writes.iter().enumerate() {
                 plain[*at..at + len].fill(*fill);
                 runs.push(LogIndex(number as u64), Ino(7), *at as u64, &Bytes::from(vec![*fill; *len])).map(&mut put);
@@ -137,7 +133,7 @@ mod tests {
             }
             let bytes = runs.bytes;
             let rest = runs.take_all();
-            prop_assert_eq!(bytes, rest.values().map(Run::len).sum::<usize>());
+            prop_assert_eq!(bytes, rest.values().map(|run| run.len).sum::<usize>());
             rest.into_values().for_each(&mut put);
             prop_assert_eq!(plain, joined);
         }
@@ -152,7 +148,7 @@ mod tests {
         let full = runs
             .push(LogIndex(7), Ino(2), 2 * piece.len() as u64, &piece)
             .expect("the run was full");
-        assert_eq!((full.index, full.offset, full.len()), (LogIndex(5), 0, RUN_MAX));
+        assert_eq!((full.index, full.offset, full.len), (LogIndex(5), 0, RUN_MAX));
         assert_eq!(runs.take(Ino(2)).map(|run| run.index), Some(LogIndex(7)));
     }
 }

@@ -137,10 +137,6 @@ impl<D: Disk> DataFiles<D> {
         }
     }
 
-    fn dirty(&self) -> parking_lot::MutexGuard<'_, Dirty<D>> {
-        self.dirty.lock()
-    }
-
     /// Returns an inode's data file, or `None` if it has none. All its data then reads as zeros.
     fn file(&self, ino: Ino) -> Result<Option<Arc<D::File>>, StoreError> {
         Ok(self
@@ -153,17 +149,11 @@ impl<D: Disk> DataFiles<D> {
             return Ok(Some(file));
         }
         let path = path(ino);
-        let file = match self.disk.open(
-            &path,
-            OpenHow {
-                create: false,
-                direct: false,
-            },
-        ) {
+        let file = match self.disk.open(&path, OpenHow::default()) {
             Ok(file) => {
                 // A failed log bypass leaves an empty file whose name may not be durable.
                 if file.len().map_err(StoreError::disk("reading the length of", &path))? == 0 {
-                    self.dirty().directories.insert(directory_number(ino));
+                    self.dirty.lock().directories.insert(directory_number(ino));
                 }
                 file
             }
@@ -175,7 +165,7 @@ impl<D: Disk> DataFiles<D> {
                     .disk
                     .open(&path, OpenHow::CREATE)
                     .map_err(StoreError::disk("making", &path))?;
-                self.dirty().directories.insert(directory_number(ino));
+                self.dirty.lock().directories.insert(directory_number(ino));
                 file
             }
             Err(error) => return Err(StoreError::disk("opening", &path)(error)),
@@ -342,7 +332,7 @@ impl<D: Disk> DataFiles<D> {
             }
             _ => {}
         }
-        let mut dirty = self.dirty();
+        let mut dirty = self.dirty.lock();
         dirty.files.remove(&ino);
         dirty.directories.insert(directory_number(ino));
         Ok(())
@@ -351,7 +341,7 @@ impl<D: Disk> DataFiles<D> {
     /// Marks a file as dirty. Call this after the change, never before it. Otherwise a concurrent checkpoint could sync
     /// the file before the change, and the next checkpoint would not know that the file needs a sync.
     fn changed(&self, ino: Ino, file: Arc<D::File>) {
-        let mut dirty = self.dirty();
+        let mut dirty = self.dirty.lock();
         let few = dirty.files.len() <= SYNC_ONE_BY_ONE;
         dirty.files.entry(ino).or_insert_with(|| few.then_some(file));
     }
@@ -370,7 +360,7 @@ impl<D: Disk> DataFiles<D> {
 
     /// Returns how many files a checkpoint would have to sync.
     pub fn dirty_files(&self) -> usize {
-        self.dirty().files.len()
+        self.dirty.lock().files.len()
     }
 
     /// Makes everything that was written before the call durable.
@@ -389,7 +379,7 @@ impl<D: Disk> DataFiles<D> {
     }
 
     fn sync_dirty(&self) -> Result<(), StoreError> {
-        let dirty = std::mem::take(&mut *self.dirty());
+        let dirty = std::mem::take(&mut *self.dirty.lock());
         // A file has no descriptor if the list was over the limit when it was added. Removals may have shortened the
         // list since then.
         if dirty.files.len() > SYNC_ONE_BY_ONE || dirty.files.values().any(Option::is_none) {
@@ -422,7 +412,7 @@ impl<D: Disk> DataFiles<D> {
             .open(&path, OpenHow::CREATE_DIRECT)
             .and_then(|file| file.write_at(block, offset));
         if is_new {
-            self.dirty().directories.insert(directory_number(ino));
+            self.dirty.lock().directories.insert(directory_number(ino));
         }
         written.map_err(StoreError::disk("writing", &path))
     }
@@ -433,7 +423,7 @@ impl<D: Disk> DataFiles<D> {
             Ok(file) => file.sync_data().map_err(|error| {
                 // The failure may have dropped what was written to this file through the page cache.
                 self.failed
-                    .fetch_or(self.dirty().files.contains_key(&ino), Ordering::Release);
+                    .fetch_or(self.dirty.lock().files.contains_key(&ino), Ordering::Release);
                 StoreError::disk("syncing", &path)(error)
             }),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

@@ -282,17 +282,6 @@ impl Working {
         self.delete(meta, ino, block.div_ceil(GROUP)..u64::MAX, changes, digest)
     }
 
-    /// Deletes all checksums of an inode.
-    pub fn purge(
-        &mut self,
-        meta: &impl Meta,
-        ino: Ino,
-        changes: &mut Vec<Change>,
-        digest: &mut Digest,
-    ) -> Result<(), StoreError> {
-        self.delete(meta, ino, 0..u64::MAX, changes, digest)
-    }
-
     fn delete(
         &mut self,
         meta: &impl Meta,

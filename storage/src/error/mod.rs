@@ -104,12 +104,6 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
 
 /// Formats an error and all its causes as one line.
 pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        cause = error.source();
-    }
-    text
+    let errors = std::iter::successors(Some(error), |&error| error.source());
+    errors.map(|error| error.to_string()).collect::<Vec<_>>().join(": ")
 }

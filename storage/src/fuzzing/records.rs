@@ -99,23 +99,10 @@ pub(super) fn inode() -> Inode {
         nanos: 999_999_999,
     };
     Inode {
-        mode: libc::S_IFREG | 0o640,
         uid: 1000,
         gid: 100,
-        nlink: 1,
         size: 5000,
-        rdev: 0,
-        atime: time,
-        mtime: time,
-        ctime: time,
-        btime: time,
-        parent: Ino::ROOT,
-        entries: 0,
-        next_cookie: 3,
-        class: Class::Default,
-        own_class: false,
-        seal: None,
-        target: Bytes::new(),
+        ..Inode::new(libc::S_IFREG | 0o640, time)
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::format::{self, Geometry, Hash};
 use super::grow;
-use super::segments::{DESCRIPTION, DIRECTORY, NEW_DESCRIPTION, free_path};
+use super::segments::{DESCRIPTION, DIRECTORY, NEW_DESCRIPTION, free_path, list, sync_directory};
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::LogError;
@@ -14,23 +14,17 @@ const PIECE: u64 = 1 << 20;
 
 pub(super) fn create<D: Disk>(disk: &D, geometry: Geometry, log_id: Hash) -> Result<(), LogError> {
     if !geometry.is_valid() {
-        let Geometry {
-            segment_bytes,
-            segments,
-        } = geometry;
         return Err(LogError::BadGeometry {
-            segment_bytes,
-            segments,
+            segment_bytes: geometry.segment_bytes,
+            segments: geometry.segments,
         });
     }
     disk.create_dir(DIRECTORY)
         .map_err(LogError::io("creating the directory", DIRECTORY))?;
     disk.sync_dir("")
         .map_err(LogError::io("syncing the parent directory", DIRECTORY))?;
-    let names = disk
-        .list(DIRECTORY)
-        .map_err(LogError::io("listing the directory", DIRECTORY))?;
-    if names.iter().any(|name| format!("{DIRECTORY}/{name}") == DESCRIPTION) {
+    let paths = list(disk)?;
+    if paths.iter().any(|path| path == DESCRIPTION) {
         return Err(LogError::AlreadyFormatted);
     }
     let zeros = zeros(geometry);
@@ -43,9 +37,8 @@ pub(super) fn create<D: Disk>(disk: &D, geometry: Geometry, log_id: Hash) -> Res
             "preparing the log: segment zeroed"
         );
     }
-    remove_others(disk, &names, geometry)?;
-    disk.sync_dir(DIRECTORY)
-        .map_err(LogError::io("syncing the directory", DIRECTORY))?;
+    remove_others(disk, &paths, geometry)?;
+    sync_directory(disk)?;
     describe(disk, geometry, log_id).map_err(LogError::io("writing", DESCRIPTION))
 }
 
@@ -92,19 +85,13 @@ pub(super) fn give_up<D: Disk>(disk: &D, new_id: Hash) -> Result<(), LogError> {
     // Finish or undo an interrupted enlargement of the log first, so that its new segments do not claim the names
     // chosen below.
     grow::finish(disk, geometry)?;
-    let names = disk
-        .list(DIRECTORY)
-        .map_err(LogError::io("listing the directory", DIRECTORY))?;
-    let mut free_paths = (0..)
-        .map(free_path)
-        .filter(|path| !names.iter().any(|name| format!("{DIRECTORY}/{name}") == *path));
-    for name in names.iter().filter(|name| name.ends_with(".seg")) {
-        let path = format!("{DIRECTORY}/{name}");
+    let paths = list(disk)?;
+    let mut free_paths = (0..).map(free_path).filter(|path| !paths.contains(path));
+    for path in paths.iter().filter(|path| path.ends_with(".seg")) {
         let free = free_paths.next().expect("numbers don't end");
-        disk.rename(&path, &free).map_err(LogError::io("renaming", path))?;
+        disk.rename(path, &free).map_err(LogError::io("renaming", path))?;
     }
-    disk.sync_dir(DIRECTORY)
-        .map_err(LogError::io("syncing the directory", DIRECTORY))?;
+    sync_directory(disk)?;
     // A crash before the next step leaves an empty log with the old id, or some segments without their predecessors.
     // This function is then run again.
     describe(disk, geometry, new_id).map_err(LogError::io("writing", DESCRIPTION))
@@ -112,14 +99,10 @@ pub(super) fn give_up<D: Disk>(disk: &D, new_id: Hash) -> Result<(), LogError> {
 
 /// Removes the files that are not segments of the new log. An interrupted earlier attempt may have created more
 /// segments.
-fn remove_others<D: Disk>(disk: &D, names: &[String], geometry: Geometry) -> Result<(), LogError> {
+fn remove_others<D: Disk>(disk: &D, paths: &[String], geometry: Geometry) -> Result<(), LogError> {
     let ours: Vec<String> = (0..geometry.segments).map(free_path).collect();
-    for path in names
-        .iter()
-        .map(|name| format!("{DIRECTORY}/{name}"))
-        .filter(|path| !ours.contains(path))
-    {
-        disk.remove(&path).map_err(LogError::io("removing", path))?;
+    for path in paths.iter().filter(|path| !ours.contains(path)) {
+        disk.remove(path).map_err(LogError::io("removing", path))?;
     }
     Ok(())
 }

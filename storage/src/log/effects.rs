@@ -235,10 +235,9 @@ impl Entry {
         }
         let version = from.get_u8();
         if version != VERSION {
-            return Err(BadEntry {
-                index,
-                what: format!("has version {version}, but this release reads version {VERSION}"),
-            });
+            return Err(bad(&format!(
+                "has version {version}, but this release reads version {VERSION}"
+            )));
         }
         let term = Term(from.get_u64_le());
         let mut effects = Vec::new();
@@ -400,29 +399,23 @@ fn within_a_file(offset: u64, len: u64) -> Result<(), String> {
 /// Reads fields from the front of a buffer, and returns an error if the buffer is too short.
 struct FieldReader<'a>(&'a mut Bytes);
 
+const TOO_SHORT: &str = "ends inside an effect";
+
 impl FieldReader<'_> {
-    fn need(&self, len: usize) -> Result<(), String> {
-        if self.0.remaining() < len {
-            Err("ends inside an effect".into())
-        } else {
-            Ok(())
-        }
+    fn u8(&mut self) -> Result<u8, &'static str> {
+        self.0.try_get_u8().map_err(|_| TOO_SHORT)
     }
-    fn u8(&mut self) -> Result<u8, String> {
-        self.need(1)?;
-        Ok(self.0.get_u8())
+
+    fn u32(&mut self) -> Result<u32, &'static str> {
+        self.0.try_get_u32_le().map_err(|_| TOO_SHORT)
     }
-    fn u32(&mut self) -> Result<u32, String> {
-        self.need(4)?;
-        Ok(self.0.get_u32_le())
+
+    fn u64(&mut self) -> Result<u64, &'static str> {
+        self.0.try_get_u64_le().map_err(|_| TOO_SHORT)
     }
-    fn u64(&mut self) -> Result<u64, String> {
-        self.need(8)?;
-        Ok(self.0.get_u64_le())
-    }
-    fn bytes(&mut self) -> Result<Bytes, String> {
+
+    fn bytes(&mut self) -> Result<Bytes, &'static str> {
         let len = self.u32()? as usize;
-        self.need(len)?;
-        Ok(self.0.split_to(len))
+        (len <= self.0.len()).then(|| self.0.split_to(len)).ok_or(TOO_SHORT)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::create::{describe, zero_segment, zeros};
 use super::format::{Geometry, Hash};
-use super::segments::{DESCRIPTION, DIRECTORY, free_path};
+use super::segments::{DESCRIPTION, free_path, list, sync_directory};
 use crate::disk::Disk;
 use crate::error::LogError;
 
@@ -47,7 +47,7 @@ fn make<D: Disk>(disk: &D, from: Geometry, to: Geometry) -> Result<Vec<String>, 
         made.push(path);
     }
     tracing::info!(segments = to.segments, "enlarging the log: new segments zeroed");
-    sync(disk)?;
+    sync_directory(disk)?;
     Ok(made)
 }
 
@@ -74,7 +74,7 @@ fn name<D: Disk>(disk: &D, new: Vec<String>) -> Result<Vec<String>, LogError> {
         disk.rename(&path, &free).map_err(LogError::io("renaming", path))?;
         named.push(free);
     }
-    sync(disk)?;
+    sync_directory(disk)?;
     Ok(named)
 }
 
@@ -82,18 +82,5 @@ fn remove_new<D: Disk>(disk: &D) -> Result<(), LogError> {
     for path in list(disk)?.into_iter().filter(|path| path.ends_with(NEW_FREE)) {
         disk.remove(&path).map_err(LogError::io("removing", path.as_str()))?;
     }
-    sync(disk)
-}
-
-fn list<D: Disk>(disk: &D) -> Result<Vec<String>, LogError> {
-    let mut names = disk
-        .list(DIRECTORY)
-        .map_err(LogError::io("listing the directory", DIRECTORY))?;
-    names.sort();
-    Ok(names.into_iter().map(|name| format!("{DIRECTORY}/{name}")).collect())
-}
-
-fn sync<D: Disk>(disk: &D) -> Result<(), LogError> {
-    disk.sync_dir(DIRECTORY)
-        .map_err(LogError::io("syncing the directory", DIRECTORY))
+    sync_directory(disk)
 }

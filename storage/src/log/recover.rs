@@ -89,14 +89,14 @@ pub(super) fn open<D: Disk>(
         bypasses,
         ..
     } = replay;
-    let skip_message = skipped.map(|Skipped { segments, why }| {
+    let skip_message = skipped.map(|Skipped { segments, location }| {
         // The writer takes free segments from the end of the list. Reverse them so that it reuses the lowest number
         // first, which keeps the segment numbers free of gaps.
         let damaged = true;
         free.extend(used.drain(..segments).rev().map(|segment| segment.into_free(damaged)));
         let first = index.first();
-        tracing::warn!(what = why, %first, "log: corruption in checkpointed entries; no data is lost, and the log now starts after them");
-        format!("{why}; everything up to there is checkpointed, so the log now starts at entry {first}")
+        tracing::warn!(what = location, %first, "log: corruption in checkpointed entries; no data is lost, and the log now starts after them");
+        format!("{location}; everything up to there is checkpointed, so the log now starts at entry {first}")
     });
     // Truncate only after the scan has shown that no later batch follows, so that corruption in the middle of the log
     // is not taken for a torn tail.
@@ -142,6 +142,7 @@ pub(super) fn open<D: Disk>(
 }
 
 /// The position where the hash chain ends, and the torn batches that were found there.
+#[derive(Default)]
 struct End {
     /// The position in the list of segments in use, not the segment's number.
     segment: usize,
@@ -158,7 +159,8 @@ struct Intact {
 /// The oldest segments, which are skipped because one of them is corrupt and none of them is needed.
 struct Skipped {
     segments: usize,
-    why: String,
+    /// Where the corruption is, and what was found there.
+    location: String,
 }
 
 /// Scans only the recent segments, as if the older ones had already been reused. Returns `None` if no segment can be
@@ -202,13 +204,7 @@ fn scan_all<F: DiskFile>(
         match scanner.scan(checkpoint) {
             // Require at least one batch, because otherwise the hard state would be lost.
             Ok(intact) if intact.replay.batch > 0 => {
-                return Ok((
-                    intact,
-                    Some(Skipped {
-                        segments,
-                        why: location,
-                    }),
-                ));
+                return Ok((intact, Some(Skipped { segments, location })));
             }
             Ok(_) => break,
             Err(_) => segments += scanner.segments_to_skip(),
@@ -289,11 +285,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
 
     /// Adds one batch after the other to `replay`, and returns where the chain ends.
     fn follow(&mut self, replay: &mut Replay) -> Result<End, LogError> {
-        let mut end = End {
-            segment: 0,
-            offset: 0,
-            torn: Vec::new(),
-        };
+        let mut end = End::default();
         while end.segment < self.segments.len() {
             let here = self.batch_at(end.segment, end.offset, replay)?;
             if let BatchAt::Batch(header) = here {
@@ -317,8 +309,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
                 BatchAt::Batch(_) => {
                     end = End {
                         segment: next,
-                        offset: 0,
-                        torn: Vec::new(),
+                        ..End::default()
                     }
                 }
                 BatchAt::Torn(what) => {
@@ -471,11 +462,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
                 read = file.read_at(&mut self.buffer[..count as usize], offset);
             }
             self.window = None;
-            let read_bytes = read.map_err(|source| LogError::Io {
-                what: "reading",
-                path: path(),
-                source,
-            })?;
+            let read_bytes = read.map_err(|source| LogError::io("reading", path())(source))?;
             if (read_bytes as u64) < count {
                 return Err(self.damaged(segment, offset, "the file is too short".to_owned()));
             }

@@ -24,6 +24,20 @@ pub(super) fn free_path(position: u32) -> String {
     format!("{DIRECTORY}/{position:04}.free")
 }
 
+/// Returns the sorted paths of the files in the log's directory.
+pub(super) fn list(disk: &impl Disk) -> Result<Vec<String>, LogError> {
+    let mut names = disk
+        .list(DIRECTORY)
+        .map_err(LogError::io("listing the directory", DIRECTORY))?;
+    names.sort();
+    Ok(names.into_iter().map(|name| format!("{DIRECTORY}/{name}")).collect())
+}
+
+pub(super) fn sync_directory(disk: &impl Disk) -> Result<(), LogError> {
+    disk.sync_dir(DIRECTORY)
+        .map_err(LogError::io("syncing the directory", DIRECTORY))
+}
+
 /// A segment in use.
 pub(super) struct Segment<F> {
     pub(super) number: u64,
@@ -116,13 +130,9 @@ pub(super) struct Files<F> {
 
 impl<F: DiskFile> Files<F> {
     pub(super) fn open<D: Disk<File = F>>(disk: &D, geometry: Geometry) -> Result<Self, LogError> {
-        let mut names = disk
-            .list(DIRECTORY)
-            .map_err(LogError::io("listing the directory", DIRECTORY))?;
-        names.sort();
         let (mut used, mut free) = (VecDeque::new(), Vec::new());
-        for name in names {
-            let path = format!("{DIRECTORY}/{name}");
+        for path in list(disk)? {
+            let name = &path[DIRECTORY.len() + 1..];
             let number = name
                 .strip_suffix(".seg")
                 .and_then(|hex| u64::from_str_radix(hex, 16).ok());

@@ -330,11 +330,7 @@ impl<D: Disk> Log<D> {
         let (number, file) = self.newest_segment();
         if let Err(source) = file.write_synced(&self.buffer[..padded as usize], self.cursor.offset) {
             self.failed = true;
-            return Err(LogError::Io {
-                what: "writing and syncing",
-                path: segment_path(number),
-                source,
-            });
+            return Err(LogError::io("writing and syncing", segment_path(number))(source));
         }
         // Readers see the batch, and the cursor moves, only after the batch is durable.
         self.publish_batch(entries, bypassed, number, padded);
@@ -449,11 +445,7 @@ impl<D: Disk> Log<D> {
         tracing::debug!(from = path, to = new_path, "log: continuing in another segment");
         if damaged && let Err(source) = create::clear(&*file, self.geometry.segment_bytes) {
             self.failed = true;
-            return Err(LogError::Io {
-                what: "clearing corrupt data in",
-                path,
-                source,
-            });
+            return Err(LogError::io("clearing corrupt data in", path)(source));
         }
         // A crash before the directory is synced leaves the file with either name. Its old batches cannot be mistaken
         // for new ones in either case, because their headers contain the old segment number.
@@ -463,11 +455,7 @@ impl<D: Disk> Log<D> {
             .and_then(|()| self.disk.sync_dir(DIRECTORY));
         if let Err(source) = renamed {
             self.failed = true;
-            return Err(LogError::Io {
-                what: "renaming to",
-                path: new_path,
-                source,
-            });
+            return Err(LogError::io("renaming to", new_path)(source));
         }
         self.shared.write().segments.push_back(Segment { number, file });
         self.cursor.offset = 0;

@@ -64,6 +64,29 @@ impl Inode {
     /// The fixed length of version 1, which store format 1 used. It has no class and no flags.
     const FIXED_1: usize = Self::FIXED - 2;
 
+    /// Returns an empty inode with one name, which belongs to root and was created in the root directory at `now`.
+    pub(crate) fn new(mode: u32, now: Time) -> Self {
+        Self {
+            mode,
+            uid: 0,
+            gid: 0,
+            nlink: 1,
+            size: 0,
+            rdev: 0,
+            atime: now,
+            mtime: now,
+            ctime: now,
+            btime: now,
+            parent: Ino::ROOT,
+            entries: 0,
+            next_cookie: FIRST_COOKIE,
+            class: Class::Default,
+            own_class: false,
+            seal: None,
+            target: Bytes::new(),
+        }
+    }
+
     pub fn encode(&self) -> Bytes {
         let seal = self.seal.as_ref().map_or(&[][..], |seal| seal);
         let mut out = BytesMut::with_capacity(Self::FIXED + seal.len() + self.target.len());

@@ -36,10 +36,6 @@ impl State {
             source: CORRUPTION.into(),
         })
     }
-
-    fn copy(&self) -> parking_lot::MutexGuard<'_, Option<Map>> {
-        self.copy.lock()
-    }
 }
 
 #[derive(Clone, Default)]
@@ -60,7 +56,7 @@ impl SimMeta {
     #[must_use]
     pub fn fork(&self) -> Self {
         let mut state = self.state().clone();
-        let copy = state.copy().clone();
+        let copy = state.copy.lock().clone();
         state.copy = Arc::new(Mutex::new(copy));
         Self(Arc::new(Mutex::new(state)))
     }
@@ -156,13 +152,13 @@ impl Meta for SimMeta {
 
     fn save_copy(&self) -> Result<(), StoreError> {
         let state = self.state();
-        *state.copy() = Some(state.now.clone());
+        *state.copy.lock() = Some(state.now.clone());
         Ok(())
     }
 
     fn open_copy(&self) -> Result<Option<Self>, StoreError> {
         let state = self.state();
-        let contents = state.copy().clone();
+        let contents = state.copy.lock().clone();
         Ok(contents.map(|now| {
             Self(Arc::new(Mutex::new(State {
                 flushable: vec![now.clone()],
@@ -174,7 +170,7 @@ impl Meta for SimMeta {
     }
 
     fn remove_copy(&self) -> Result<(), StoreError> {
-        *self.state().copy() = None;
+        *self.state().copy.lock() = None;
         Ok(())
     }
 }

@@ -151,18 +151,11 @@ pub(crate) struct Rest {
 
 impl Rest {
     pub(crate) fn encode(&self) -> String {
-        let Self {
-            last,
-            last_term,
-            state,
-            store,
-            epoch,
-        } = self;
+        let HardState { term, vote, .. } = self.state;
+        let store = hex(&self.store);
         format!(
-            "{last} {last_term} {} {} {} {epoch}\n",
-            state.term,
-            state.vote,
-            hex(store)
+            "{} {} {term} {vote} {store} {}\n",
+            self.last, self.last_term, self.epoch
         )
     }
 
@@ -331,18 +324,12 @@ fn steps<D: Disk, M: Meta>(
     rest: Rest,
     identity: &Identity,
 ) -> Result<LogIndex, StoreError> {
-    let Rest {
-        last,
-        last_term,
-        state,
-        store,
-        epoch,
-    } = rest;
-    if epoch != 0 {
-        begin_history(&mut applier, epoch)?;
+    let Rest { last, store, .. } = rest;
+    if rest.epoch != 0 {
+        begin_history(&mut applier, rest.epoch)?;
     }
     drop(applier);
-    Log::begin_after(disk.clone(), store, (last, last_term), state)?;
+    Log::begin_after(disk.clone(), store, (last, rest.last_term), rest.state)?;
     checkpoint::publish(disk, last)?;
     let identity = Identity {
         store,

@@ -30,9 +30,4 @@ impl Cuts {
     pub(super) fn so_far(&self, ino: Ino) -> u64 {
         self.counts[shard(ino)].load(Ordering::Acquire)
     }
-
-    /// Returns true if no file in this inode's shard was truncated since `so_far` returned `then`.
-    pub(super) fn none_since(&self, ino: Ino, then: u64) -> bool {
-        self.so_far(ino) == then
-    }
 }

@@ -3,6 +3,7 @@
 //! A *pending* change is sequenced but not yet applied. The header of `overlay` explains who adds and removes them.
 
 use crate::meta::key::{self, Key};
+use crate::plan::view::Seen;
 use crate::types::LogIndex;
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap};
@@ -10,21 +11,6 @@ use std::ops::Bound;
 
 /// The number of keys in one generation of a shard's cache. The cache has two generations.
 const GENERATION: usize = 1024;
-
-/// What the overlay knows about a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Known {
-    Value(Bytes),
-    Absent,
-    /// The key is not in memory, and must be read from the metadata database.
-    No,
-}
-
-impl From<Option<Bytes>> for Known {
-    fn from(value: Option<Bytes>) -> Self {
-        value.map_or(Self::Absent, Self::Value)
-    }
-}
 
 /// Copies a key or value out of its log entry. A slice would keep the whole entry in memory, with up to 1 MiB of data.
 fn detached(part: &Bytes) -> Bytes {
@@ -83,13 +69,13 @@ impl Keys {
         self.pending.clear();
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Known {
+    pub(super) fn get(&self, key: &[u8]) -> Seen {
         if let Some((_, value)) = self.pending.get(key) {
-            return value.clone().into();
+            return value.clone().map_or(Seen::Absent, Seen::Value);
         }
         match self.young.get(key).or_else(|| self.old.get(key)) {
-            Some(value) => value.clone().into(),
-            None => Known::No,
+            Some(value) => value.clone().map_or(Seen::Absent, Seen::Value),
+            None => Seen::NotInMemory,
         }
     }
 
@@ -139,11 +125,11 @@ mod tests {
             keys.settle(&key, LogIndex(round.into()), Some(&value));
             drop(value);
             assert!(entry.is_unique());
-            assert_eq!(keys.get(&key), Known::Value(entry.slice(16..200)));
+            assert_eq!(keys.get(&key), Seen::Value(entry.slice(16..200)));
         }
         let entry = Bytes::from(vec![b'i'; 1 << 20]);
         keys.pend(&entry.slice(..9), LogIndex(9), None);
         keys.settle(&entry.slice(..9), LogIndex(9), None);
-        assert_eq!((keys.get(b"iiiiiiiii"), entry.is_unique()), (Known::Absent, true));
+        assert_eq!((keys.get(b"iiiiiiiii"), entry.is_unique()), (Seen::Absent, true));
     }
 }

@@ -11,13 +11,13 @@ mod keys;
 
 use crate::log::effects::Effect;
 use crate::meta::key::{self, Key};
+use crate::plan::view::Seen;
 use crate::types::{Ino, LogIndex};
 use bytes::Bytes;
 use cuts::Cuts;
 pub(crate) use extents::Extents;
 pub use extents::Piece;
 use keys::Keys;
-pub use keys::Known;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -195,7 +195,7 @@ impl Overlay {
         self.pending_bytes.store(0, Ordering::Relaxed);
     }
 
-    pub fn get(&self, key: &[u8]) -> Known {
+    pub fn get(&self, key: &[u8]) -> Seen {
         self.keys(key).get(key)
     }
 
@@ -226,15 +226,10 @@ impl Overlay {
         changes
     }
 
-    /// Returns the truncation count for a file. Get it before reading the file's size and data, and pass it to
-    /// `no_cut_since` afterwards.
+    /// Returns the truncation count for a file. If it is the same before and after a read of the file's size and data,
+    /// the file was certainly not truncated meanwhile.
     pub fn cuts(&self, ino: Ino) -> u64 {
         self.cuts.so_far(ino)
-    }
-
-    /// Returns true if the file was certainly not truncated since `cuts` returned `then`.
-    pub fn no_cut_since(&self, ino: Ino, then: u64) -> bool {
-        self.cuts.none_since(ino, then)
     }
 
     /// Returns the number of pending data bytes of a file.

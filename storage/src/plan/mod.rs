@@ -22,9 +22,8 @@ use self::view::View;
 use crate::log::effects::Effect;
 use crate::meta::class::Class;
 use crate::meta::key::{self, Key};
-use crate::meta::record::{FIRST_COOKIE, Inode};
+use crate::meta::record::Inode;
 use crate::types::{Ino, Time};
-use bytes::Bytes;
 use scratch::{Scratch, Stop};
 
 /// The `st_size` of every directory. The space that a directory really uses means nothing to an application.
@@ -81,23 +80,15 @@ fn decide(scratch: &mut Scratch<'_>, op: &Op) -> Result<Reply, Stop> {
         } => names::create(scratch, (*parent, name), *mode, *rdev, target, *class, *caller),
         Op::CreateUnnamed { parent, mode, caller } => names::create_unnamed(scratch, *parent, *mode, *caller),
         Op::Link { ino, parent, name } => names::link(scratch, *ino, *parent, name),
-        Op::Unlink {
-            parent,
-            name,
-            caller: _,
-        } => names::unlink(scratch, *parent, name),
-        Op::Rmdir {
-            parent,
-            name,
-            caller: _,
-        } => names::rmdir(scratch, *parent, name),
+        Op::Unlink { parent, name, .. } => names::unlink(scratch, *parent, name),
+        Op::Rmdir { parent, name, .. } => names::rmdir(scratch, *parent, name),
         Op::Rename {
             from,
             from_name,
             to,
             to_name,
             how,
-            caller: _,
+            ..
         } => rename::rename(scratch, (*from, from_name), (*to, to_name), *how),
         Op::SetAttr { ino, set } => attr::set(scratch, *ino, set),
         Op::Write {
@@ -139,22 +130,8 @@ pub fn root(now: Time) -> Vec<Effect> {
 /// Returns an empty directory that is owned by root and has no entry in any other directory.
 fn unnamed_directory(permissions: u32, now: Time) -> Inode {
     Inode {
-        mode: libc::S_IFDIR | permissions,
-        uid: 0,
-        gid: 0,
         nlink: 2,
         size: DIRECTORY_SIZE,
-        rdev: 0,
-        atime: now,
-        mtime: now,
-        ctime: now,
-        btime: now,
-        parent: Ino::ROOT,
-        entries: 0,
-        next_cookie: FIRST_COOKIE,
-        class: Class::Default,
-        own_class: false,
-        seal: None,
-        target: Bytes::new(),
+        ..Inode::new(libc::S_IFDIR | permissions, now)
     }
 }

@@ -7,7 +7,7 @@ use super::{DIRECTORY_SIZE, MAX_LINKS, MAX_TARGET};
 use crate::log::effects::Effect;
 use crate::meta::class::Class;
 use crate::meta::key;
-use crate::meta::record::{Child, Dirent, FIRST_COOKIE, Inode};
+use crate::meta::record::{Child, Dirent, Inode};
 use crate::plan::op::{Caller, Refusal, Reply};
 use crate::types::{Ino, MAX_NAME};
 use bytes::Bytes;
@@ -93,7 +93,6 @@ fn check_kind(mode: u32, target: &[u8]) -> Result<(), Refusal> {
 }
 
 fn new_inode(directory: &Inode, mode: u32, rdev: u32, target: &Bytes, caller: Caller, scratch: &Scratch<'_>) -> Inode {
-    let now = scratch.now();
     let kind = mode & libc::S_IFMT;
     let mut permissions = if kind == libc::S_IFLNK { 0o777 } else { mode & 0o7777 };
     // In a set-group-ID directory, a new inode gets the directory's group, and a subdirectory also inherits the bit.
@@ -108,7 +107,6 @@ fn new_inode(directory: &Inode, mode: u32, rdev: u32, target: &Bytes, caller: Ca
         caller.gid
     };
     Inode {
-        mode: kind | permissions,
         uid: caller.uid,
         gid,
         nlink: if kind == libc::S_IFDIR { 2 } else { 1 },
@@ -122,17 +120,9 @@ fn new_inode(directory: &Inode, mode: u32, rdev: u32, target: &Bytes, caller: Ca
         } else {
             0
         },
-        atime: now,
-        mtime: now,
-        ctime: now,
-        btime: now,
-        parent: Ino::ROOT,
-        entries: 0,
-        next_cookie: FIRST_COOKIE,
         class: directory.class,
-        own_class: false,
-        seal: None,
         target: target.clone(),
+        ..Inode::new(kind | permissions, scratch.now())
     }
 }
 

@@ -4,7 +4,7 @@ use crate::disk::{Disk, DiskFile, OpenHow, Space};
 use crate::overlay::Extents;
 use crate::types::LogIndex;
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::io::{ErrorKind, Result};
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct CowDisk<D> {
     base: D,
-    changes: SharedChanges,
+    changes: Arc<Mutex<Changes>>,
 }
 
 pub struct CowFile<F> {
     id: FileId,
     /// `None` for a file that exists only in memory.
     base: Option<F>,
-    changes: SharedChanges,
+    changes: Arc<Mutex<Changes>>,
 }
 
 /// Identifies a file, whatever its names are now.
@@ -30,9 +30,6 @@ enum FileId {
     Base(String),
     Created(u64),
 }
-
-#[derive(Clone, Default)]
-struct SharedChanges(Arc<Mutex<Changes>>);
 
 /// Files that are only read have no entry here, so reading a large store takes no memory.
 #[derive(Default)]
@@ -48,12 +45,6 @@ struct ChangedFile {
     len: u64,
     /// The ranges that were written, punched or cut off. All other bytes are those of the file below.
     extents: Extents,
-}
-
-impl SharedChanges {
-    fn lock(&self) -> MutexGuard<'_, Changes> {
-        self.0.lock()
-    }
 }
 
 impl ChangedFile {
@@ -74,7 +65,7 @@ impl<D: Disk> CowDisk<D> {
     pub fn new(base: D) -> Self {
         Self {
             base,
-            changes: SharedChanges::default(),
+            changes: Arc::default(),
         }
     }
 

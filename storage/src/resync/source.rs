@@ -13,7 +13,7 @@ use crate::meta::{Meta, key};
 use crate::store::Store;
 use crate::types::{BLOCK, Ino};
 use bytes::{Bytes, BytesMut};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -210,7 +210,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
             match data.read_from_disk(ino, &mut one, number * BLOCK) {
                 Err(error) if error.is_unreadable() => {
                     unreadable.insert(at);
-                    self.unreadable().insert((ino, number), (sums[at], PASSED_OVER));
+                    self.unreadable.lock().insert((ino, number), (sums[at], PASSED_OVER));
                 }
                 read => {
                     read?;
@@ -223,7 +223,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
 
     /// Returns the positions of the blocks that were unreadable recently and have not been rewritten since.
     fn known(&self, ino: Ino, first: u64, sums: &[Sum]) -> BTreeSet<usize> {
-        let mut known = self.unreadable();
+        let mut known = self.unreadable.lock();
         let mut found = BTreeSet::new();
         let all = (ino, first)..(ino, first + sums.len() as u64);
         for ((_, number), (sum, left)) in known.range_mut(all) {
@@ -239,11 +239,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
 
     /// Notes that a block was repaired, so that the next request reads it from the disk again.
     pub fn was_repaired(&self, ino: Ino, number: u64) {
-        self.unreadable().remove(&(ino, number));
-    }
-
-    fn unreadable(&self) -> MutexGuard<'_, BTreeMap<(Ino, u64), (Sum, u8)>> {
-        self.unreadable.lock()
+        self.unreadable.lock().remove(&(ino, number));
     }
 }
 

@@ -10,7 +10,6 @@ pub(crate) mod clean_stop;
 pub mod entry_hashes;
 pub mod identity;
 pub(crate) mod kept;
-mod own_values;
 pub mod size;
 pub mod unverified;
 
@@ -26,13 +25,13 @@ use crate::log::bypass::Bypasses;
 use crate::meta::Meta;
 use crate::meta::key::{self, Key};
 use crate::meta::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
-use crate::overlay::{Known, Overlay, Piece};
+use crate::overlay::{Overlay, Piece};
 use crate::plan::op::Refusal;
 use crate::plan::view::{Seen, View};
 use crate::types::{BLOCK, Ino, LogIndex};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -192,20 +191,39 @@ impl<D: Disk, M: Meta> Store<D, M> {
     pub fn value(&self, key: &Key) -> Result<Option<Bytes>, StoreError> {
         loop {
             match self.overlay.get(key) {
-                Known::Value(value) => return Ok(Some(value)),
-                Known::Absent => return Ok(None),
-                Known::No => {}
+                Seen::Value(value) => return Ok(Some(value)),
+                Seen::Absent => return Ok(None),
+                Seen::NotInMemory => {}
             }
             if let Some(ticket) = self.overlay.begin_fill(key) {
                 let value = self.meta.get(key)?;
                 self.overlay.filled(key, ticket, value.clone());
                 // If the key changed during the read, `value` may be stale. The overlay then usually has the new value,
                 // and the next iteration returns it.
-                if matches!(self.overlay.get(key), Known::No) {
+                if matches!(self.overlay.get(key), Seen::NotInMemory) {
                     return Ok(value);
                 }
             }
         }
+    }
+
+    /// Returns the first `limit` keys that begin with `prefix`, starting at `from`, with their values. Sequenced
+    /// changes are included. The result is shorter than `limit` only if there are no more keys.
+    pub fn values(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<(Key, Bytes)>, StoreError> {
+        // The overlay is read first, so a key that is applied between the two reads is seen at least once. The merge
+        // removes duplicates.
+        let pending = self.overlay.pending_range(prefix, from);
+        // Scan one more key for each pending delete, so that `limit` keys remain after the merge. If the scan stops
+        // early, the limit therefore also cuts off the pending keys after its last one.
+        let room = limit.saturating_add(pending.iter().filter(|(_, value)| value.is_none()).count());
+        let mut merged = BTreeMap::new();
+        self.meta.scan(prefix, from, &mut |key, value| {
+            merged.insert(Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value)));
+            merged.len() < room
+        })?;
+        merged.extend(pending);
+        let present = merged.into_iter().filter_map(|(key, value)| Some((key, value?)));
+        Ok(present.take(limit).collect())
     }
 
     /// Loads the keys that the planner needs into the overlay.
@@ -216,7 +234,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         for key in keys {
             let mut found = self.value(key)?;
             while let Some(above) = found.as_ref().and_then(|value| directory_above(key, value)) {
-                if self.overlay.get(&above) != Known::No {
+                if self.overlay.get(&above) != Seen::NotInMemory {
                     break;
                 }
                 found = self.value(&above)?;
@@ -248,34 +266,10 @@ impl<D: Disk, M: Meta> Store<D, M> {
 
     /// Returns at most `limit` directory entries with a cookie greater than `after`, in order, without `.` and `..`.
     pub fn readdir(&self, dir: Ino, after: u64, limit: usize) -> Result<Vec<(u64, Child)>, ReadError> {
-        let prefix = key::children(dir);
         let from = key::child(dir, after.saturating_add(1));
-        // The overlay is read first, so an entry that is applied between the two reads is seen at least once. The merge
-        // removes duplicates.
-        let pending = self.overlay.pending_range(&prefix, &from);
-        let mut merged: std::collections::BTreeMap<Key, Option<Bytes>> = std::collections::BTreeMap::new();
-        // Scan one more entry for each pending delete, so that `limit` entries remain after the merge.
-        let room = limit + pending.iter().filter(|(_, value)| value.is_none()).count();
-        self.meta.scan(&prefix, &from, &mut |key, value| {
-            merged.insert(Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value)));
-            merged.len() < room
-        })?;
-        // If the scan stopped early, the database may hold more entries after its last key. Pending entries after that
-        // key are therefore left for the next call.
-        let last = if merged.len() == room {
-            merged.keys().next_back().cloned()
-        } else {
-            None
-        };
-        for (key, value) in pending {
-            if last.as_ref().is_none_or(|last| key <= *last) {
-                merged.insert(key, value);
-            }
-        }
-        merged
+        self.values(&key::children(dir), &from, limit)?
             .into_iter()
-            .filter_map(|(key, value)| Some((key::tail_number(&key)?, value?)))
-            .take(limit)
+            .filter_map(|(key, value)| Some((key::tail_number(&key)?, value)))
             .map(|(cookie, value)| Ok((cookie, Child::decode(&value)?)))
             .collect()
     }
@@ -283,17 +277,9 @@ impl<D: Disk, M: Meta> Store<D, M> {
     /// Returns the directories to which a class was assigned.
     pub fn class_roots(&self) -> Result<Vec<(Ino, ClassRoot)>, ReadError> {
         let prefix = key::class_roots();
-        // The overlay is read first, so a key that is applied between the two reads is not missed.
-        let pending = self.overlay.pending_range(&prefix, &prefix);
-        let mut merged: std::collections::BTreeMap<Key, Option<Bytes>> = std::collections::BTreeMap::new();
-        self.meta.scan(&prefix, &prefix, &mut |key, value| {
-            merged.insert(Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value)));
-            true
-        })?;
-        merged.extend(pending);
-        merged
+        self.values(&prefix, &prefix, usize::MAX)?
             .into_iter()
-            .filter_map(|(key, value)| Some((Ino(key::tail_number(&key)?), value?)))
+            .filter_map(|(key, value)| Some((Ino(key::tail_number(&key)?), value)))
             .map(|(ino, value)| Ok((ino, ClassRoot::decode(&value)?)))
             .collect()
     }
@@ -326,7 +312,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         for _ in 0..TRUNCATION_RETRIES_MAX {
             let cuts = self.overlay.cuts(ino);
             let read = self.read_once(ino, offset, len)?;
-            if self.overlay.no_cut_since(ino, cuts) {
+            if self.overlay.cuts(ino) == cuts {
                 return Ok(read);
             }
         }
@@ -554,10 +540,6 @@ impl<D: Disk, M: Meta> Store<D, M> {
 
 impl<D: Disk, M: Meta> View for Store<D, M> {
     fn get(&self, key: &Key) -> Seen {
-        match self.overlay.get(key) {
-            Known::Value(value) => Seen::Value(value),
-            Known::Absent => Seen::Absent,
-            Known::No => Seen::NotInMemory,
-        }
+        self.overlay.get(key)
     }
 }

@@ -9,8 +9,8 @@ use holdfast_storage::meta::Meta as _;
 use holdfast_storage::meta::key::{self, Key};
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::recordings::{Kept, VERSIONS, Version, file_key, kept_key};
-use holdfast_storage::overlay::Known;
 use holdfast_storage::plan::op::Step;
+use holdfast_storage::plan::view::Seen;
 use holdfast_storage::types::Ino;
 use prost::Message;
 
@@ -106,15 +106,15 @@ impl Session {
     pub(super) fn value(&self, key: &Key) -> Result<Option<Bytes>> {
         let store = self.handle.store();
         Ok(match store.overlay.get(key) {
-            Known::Value(value) => Some(value),
-            Known::Absent => None,
-            Known::No => store.meta.get(key)?,
+            Seen::Value(value) => Some(value),
+            Seen::Absent => None,
+            Seen::NotInMemory => store.meta.get(key)?,
         })
     }
 
     pub(super) fn page(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<(Key, Bytes)>> {
         self.ensure_active()?;
-        Ok(self.handle.store().own_values(prefix, from, limit)?)
+        Ok(self.handle.store().values(prefix, from, limit)?)
     }
 
     pub(super) fn records(&self, prefix: &[u8]) -> Records<'_> {

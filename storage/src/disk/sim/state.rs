@@ -25,7 +25,7 @@ enum NameChange {
     Rename { from: String, to: String, ino: u64 },
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct State {
     inodes: BTreeMap<u64, Inode>,
     names: BTreeMap<String, u64>,
@@ -97,21 +97,9 @@ impl NameChange {
 impl State {
     pub(super) fn new() -> Self {
         Self {
-            inodes: BTreeMap::new(),
-            names: BTreeMap::new(),
-            stable_names: BTreeMap::new(),
-            unsynced_names: Vec::new(),
             next_ino: 1,
-            used: 0,
             limit: 1 << 40,
-            boot: 0,
-            calls: 0,
-            bytes_read: 0,
-            fail_at: None,
-            dead: false,
-            hold: false,
-            unreadable: BTreeSet::new(),
-            fail_sync: None,
+            ..Self::default()
         }
     }
 

@@ -6,6 +6,7 @@
 
 use crate::data::sums::{self, GROUP, Group, Mask, Sum};
 use crate::disk::aligned::AlignedBuf;
+use crate::disk::state_file::open_existing;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
 use crate::types::{BLOCK, Ino};
@@ -56,10 +57,7 @@ impl Intact {
 
 impl<F: DiskFile> BlockFile<F> {
     pub(crate) fn open(disk: &impl Disk<File = F>, path: String) -> Result<Self, StoreError> {
-        let file = match disk.open(&path, OpenHow::DIRECT) {
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            file => Some(file.map_err(StoreError::disk("opening", &path))?),
-        };
+        let file = open_existing(disk, &path, OpenHow::DIRECT)?;
         Ok(Self { path, file })
     }
 

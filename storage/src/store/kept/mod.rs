@@ -30,7 +30,7 @@ use crate::store::identity::Identity;
 use crate::store::size::Size;
 use crate::types::Ino;
 use blocks::BlockFile;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -109,18 +109,14 @@ impl<D: Disk, M: Meta> KeptState<D, M> {
         })))
     }
 
-    fn contents(&self) -> MutexGuard<'_, Option<Contents<M>>> {
-        self.contents.lock()
-    }
-
     /// Returns the record, unless the state was dropped.
     pub(crate) fn record(&self) -> Option<KeptRecord> {
-        self.contents().is_some().then_some(self.record)
+        self.contents.lock().is_some().then_some(self.record)
     }
 
     /// Returns the space that giving the state up would free.
     pub(crate) fn size(&self) -> Result<Size, StoreError> {
-        let mut guard = self.contents();
+        let mut guard = self.contents.lock();
         let Some(contents) = guard.as_mut() else {
             return Ok(Size::default());
         };
@@ -139,7 +135,7 @@ impl<D: Disk, M: Meta> KeptState<D, M> {
 
     /// Drops the state although the new one is incomplete.
     pub(crate) fn give_up(&self, why: &str) -> Result<(), StoreError> {
-        let mut guard = self.contents();
+        let mut guard = self.contents.lock();
         if let Some(contents) = guard.as_ref() {
             tracing::warn!(
                 why,
@@ -179,7 +175,7 @@ impl<D: Disk, M: Meta> KeptState<D, M> {
     /// Does `work` unless the state was dropped, and drops the state if the disk fails. After an error the data files
     /// must not be changed: the disk is full, or the state could not be dropped either.
     fn do_or_drop(&self, work: impl FnOnce(&mut Contents<M>) -> Result<(), StoreError>) -> Result<(), StoreError> {
-        let mut guard = self.contents();
+        let mut guard = self.contents.lock();
         let Some(contents) = guard.as_mut() else {
             return Ok(());
         };

@@ -5,7 +5,7 @@ use holdfast_health::catalog::Kind;
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::key;
 use holdfast_storage::meta::record::Inode;
-use holdfast_storage::overlay::Known;
+use holdfast_storage::plan::view::Seen;
 
 use super::Problems;
 
@@ -15,7 +15,7 @@ impl Problems<'_> {
         // Only the overlay is searched. The status must not wait for the disk, and the inode of a file that is being
         // written is in memory.
         let is_recording = |ino| match local.handle.store().overlay.get(&key::inode(ino)) {
-            Known::Value(value) => Inode::decode(&value).is_ok_and(|inode| inode.class == Class::Recordings),
+            Seen::Value(value) => Inode::decode(&value).is_ok_and(|inode| inode.class == Class::Recordings),
             _ => false,
         };
         let worst = waiting_writers()
