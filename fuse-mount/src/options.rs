@@ -11,9 +11,7 @@ pub struct Options {
     /// Every request gets a reply within this time, measured on the clock of `Backend::now_ms`.
     pub deadline: Duration,
     /// The directories that get a class when they are created.
-    pub classes: Arc<[ClassRule]>,
-    /// If present, these take the place of `classes`.
-    pub changing_classes: Option<SharedClasses>,
+    pub classes: SharedClasses,
     /// The number of threads that may read from the store at once. A stalled disk blocks all of them.
     pub readers: usize,
     /// The initial rules for recordings. `Recordings::set_rules` changes them.
@@ -24,19 +22,9 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             deadline: Duration::from_secs(10),
-            classes: Arc::default(),
-            changing_classes: None,
+            classes: SharedClasses::default(),
             readers: 8,
             recordings: RecordingRules::default(),
-        }
-    }
-}
-
-impl Options {
-    pub(crate) fn current_classes(&self) -> Arc<[ClassRule]> {
-        match &self.changing_classes {
-            Some(shared) => shared.0.read().clone(),
-            None => self.classes.clone(),
         }
     }
 }
@@ -46,6 +34,10 @@ impl Options {
 pub struct SharedClasses(Arc<RwLock<Arc<[ClassRule]>>>);
 
 impl SharedClasses {
+    pub(crate) fn get(&self) -> Arc<[ClassRule]> {
+        self.0.read().clone()
+    }
+
     pub fn set(&self, rules: Arc<[ClassRule]>) {
         *self.0.write() = rules;
     }

@@ -7,7 +7,7 @@
 
 use crate::protocol::reply::Refuse;
 use holdfast_replicator::write::request::Failure;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -71,15 +71,11 @@ impl ReadPool {
         }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
-    }
-
     /// Calls `read` on this thread if a slot is free, and otherwise queues it. After its own read, this thread runs the
     /// reads that were queued in the meantime.
     pub(crate) fn run(&self, deadline_ms: u64, pending: Arc<dyn Expire>, read: impl FnOnce() + Send + 'static) {
         let query = Query { deadline_ms, pending };
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.ended {
             drop(state);
             return query.pending.expire();
@@ -99,12 +95,12 @@ impl ReadPool {
     /// Registers a request that waits for something other than a read. The request fails if it has no reply at its
     /// deadline.
     pub(crate) fn watch(&self, deadline_ms: u64, pending: Arc<dyn Expire>) {
-        self.state().watched.push(Query { deadline_ms, pending });
+        self.0.lock().watched.push(Query { deadline_ms, pending });
     }
 
     /// Fails the queued reads and all later ones.
     pub(crate) fn end(&self) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.ended = true;
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
@@ -112,7 +108,7 @@ impl ReadPool {
     }
 
     fn next(&self, slot: usize) -> Option<Read> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let (query, read) = state.waiting.pop_front().unzip();
         state.slots[slot] = query;
         read
@@ -122,7 +118,7 @@ impl ReadPool {
     pub(crate) fn expire_until(&self, now_ms: u64) {
         let is_late = |query: &Query| query.deadline_ms <= now_ms;
         let pending = |query: &Query| Arc::clone(&query.pending);
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let reading = state.slots.iter().flatten();
         let mut late: Vec<_> = reading.filter(|query| is_late(query)).map(pending).collect();
         let (due, waiting): (VecDeque<_>, _) = std::mem::take(&mut state.waiting)

@@ -8,7 +8,7 @@
 use crate::protocol::errno;
 use fuser::ReplyOpen;
 use holdfast_storage::types::Ino;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -24,14 +24,10 @@ enum Deletion {
 pub(crate) struct Deletions(Mutex<HashMap<Ino, Deletion>>);
 
 impl Deletions {
-    fn all(&self) -> MutexGuard<'_, HashMap<Ino, Deletion>> {
-        self.0.lock()
-    }
-
     /// If the file may be opened, calls `count`, which registers the file as open, and returns the reply. No deletion
     /// can begin during that call. Otherwise the open fails with `ESTALE`, at once or when the running deletion ends.
     pub(crate) fn admit(&self, ino: Ino, reply: ReplyOpen, count: impl FnOnce()) -> Option<ReplyOpen> {
-        match self.all().get_mut(&ino) {
+        match self.0.lock().get_mut(&ino) {
             None => {
                 count();
                 return Some(reply);
@@ -44,7 +40,7 @@ impl Deletions {
 
     /// Returns how long the kernel may cache a name of this inode.
     pub(crate) fn name_ttl(&self, ino: Ino, usual: Duration) -> Duration {
-        match self.all().contains_key(&ino) {
+        match self.0.lock().contains_key(&ino) {
             true => Duration::ZERO,
             false => usual,
         }
@@ -52,7 +48,7 @@ impl Deletions {
 
     /// Begins a deletion. Returns false if the file is open for writing or already has a deletion.
     pub(crate) fn begin(&self, ino: Ino, is_written: impl FnOnce() -> bool) -> bool {
-        let mut all = self.all();
+        let mut all = self.0.lock();
         let may_begin = !all.contains_key(&ino) && !is_written();
         all.extend(may_begin.then(|| (ino, Deletion::Running(Vec::new()))));
         may_begin
@@ -60,8 +56,8 @@ impl Deletions {
 
     pub(crate) fn end(&self, ino: Ino, is_deleted: bool) {
         let before = match is_deleted {
-            true => self.all().insert(ino, Deletion::Done),
-            false => self.all().remove(&ino),
+            true => self.0.lock().insert(ino, Deletion::Done),
+            false => self.0.lock().remove(&ino),
         };
         if let Some(Deletion::Running(waiting)) = before {
             waiting.into_iter().for_each(|reply| reply.error(errno::LOOK_UP_AGAIN));
@@ -70,6 +66,6 @@ impl Deletions {
 
     /// Call this when the kernel has forgotten the inode.
     pub(crate) fn forget(&self, ino: Ino) {
-        self.all().remove(&ino);
+        self.0.lock().remove(&ino);
     }
 }

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use fuser::Errno;
 use holdfast_replicator::write::request::Failure;
 use holdfast_storage::types::Ino;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -33,12 +33,8 @@ pub(crate) struct PunchGuard {
 }
 
 impl Punches {
-    fn all(&self) -> MutexGuard<'_, Vec<Punch>> {
-        self.running.lock()
-    }
-
     pub(crate) fn begin(self: &Arc<Self>, ino: Ino, range: Range<u64>) -> PunchGuard {
-        let mut all = self.all();
+        let mut all = self.running.lock();
         let number = all.last().map_or(0, |last| last.number + 1);
         all.push(Punch {
             number,
@@ -56,7 +52,8 @@ impl Punches {
     pub(crate) fn mask_write_back(&self, ino: Ino, offset: u64, data: &[u8]) -> Bytes {
         let mut data = BytesMut::from(data);
         let end = offset + data.len() as u64;
-        for punch in self.all().iter().filter(|punch| punch.ino == ino && punch.is_stored) {
+        let running = self.running.lock();
+        for punch in running.iter().filter(|punch| punch.ino == ino && punch.is_stored) {
             let (from, to) = (punch.range.start.max(offset), punch.range.end.min(end));
             if from < to {
                 data[(from - offset) as usize..(to - offset) as usize].fill(0);
@@ -69,7 +66,7 @@ impl Punches {
 impl PunchGuard {
     /// Records that the hole is stored. A write-back that was already in progress may still have put old bytes into it.
     pub(crate) fn mark_stored(&self) {
-        let mut all = self.all.all();
+        let mut all = self.all.running.lock();
         if let Some(own) = all.iter_mut().find(|punch| punch.number == self.number) {
             own.is_stored = true;
         }
@@ -78,7 +75,7 @@ impl PunchGuard {
 
 impl Drop for PunchGuard {
     fn drop(&mut self) {
-        self.all.all().retain(|punch| punch.number != self.number);
+        self.all.running.lock().retain(|punch| punch.number != self.number);
     }
 }
 
@@ -114,7 +111,7 @@ mod tests {
         assert_eq!(*back(2), [0, 0, 7, 7, 7, 7, 7, 7, 7, 7]);
         drop(other);
         assert_eq!(*back(2), [7; 10]);
-        assert!(punches.all().is_empty());
+        assert!(punches.running.lock().is_empty());
     }
 
     /// After a failed punch, the kernel may drop its pages much later. Bytes that a program writes through a mapping in

@@ -104,10 +104,6 @@ impl Counts {
 }
 
 impl OpenFiles {
-    fn entries(&self) -> MutexGuard<'_, HashMap<Ino, Entry>> {
-        self.entries.lock()
-    }
-
     pub(crate) fn used(&self) -> MutexGuard<'_, Option<HashSet<Ino>>> {
         self.used.lock()
     }
@@ -119,11 +115,11 @@ impl OpenFiles {
     }
 
     fn get(&self, ino: Ino) -> Counts {
-        Counts::of(self.entries().get(&ino))
+        Counts::of(self.entries.lock().get(&ino))
     }
 
     fn change<T>(&self, ino: Ino, change: impl FnOnce(&mut Counts) -> T) -> T {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         let mut counts = Counts::of(entries.get(&ino));
         let outcome = change(&mut counts);
         match counts.into_entry() {
@@ -248,7 +244,7 @@ mod tests {
         assert_eq!(open_files.closed(ino, Access::Write), 0);
         assert!(open_files.is_open(ino));
         open_files.closed(ino, Access::Read);
-        assert!(open_files.entries().is_empty());
+        assert!(open_files.entries.lock().is_empty());
     }
 
     #[test]
@@ -276,7 +272,7 @@ mod tests {
         assert!(open_files.report_loss(ino), "something else was lost meanwhile");
         assert!(open_files.begin_clearing_loss(ino));
         open_files.finish_clearing_loss(ino);
-        assert!(open_files.entries().is_empty());
+        assert!(open_files.entries.lock().is_empty());
     }
 
     #[test]
@@ -295,6 +291,6 @@ mod tests {
         open_files.confirm_size(ino);
         assert!(!open_files.is_size_stale(ino));
         open_files.closed(ino, Access::Write);
-        assert!(open_files.entries().is_empty());
+        assert!(open_files.entries.lock().is_empty());
     }
 }

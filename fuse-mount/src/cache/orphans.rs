@@ -10,7 +10,7 @@
 //! store for a name before it asks the kernel.
 
 use holdfast_storage::types::Ino;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -37,10 +37,6 @@ impl Drop for CreationGuard {
 }
 
 impl Orphans {
-    fn known(&self) -> MutexGuard<'_, HashSet<Ino>> {
-        self.known.lock()
-    }
-
     pub(crate) fn begin_creation(self: &Arc<Self>) -> CreationGuard {
         self.creating.fetch_add(1, Ordering::Relaxed);
         CreationGuard(Arc::clone(self))
@@ -52,16 +48,16 @@ impl Orphans {
 
     /// Records that an inode has no name. Call this before the reply, because the kernel may forget the inode at once.
     pub(crate) fn add(&self, ino: Ino) {
-        self.known().insert(ino);
+        self.known.lock().insert(ino);
     }
 
     pub(crate) fn has(&self, ino: Ino) -> bool {
-        self.known().contains(&ino)
+        self.known.lock().contains(&ino)
     }
 
     /// Stops tracking an orphan. Only the first call for a tracked inode returns true.
     pub(crate) fn remove(&self, ino: Ino) -> bool {
-        self.known().remove(&ino)
+        self.known.lock().remove(&ino)
     }
 
     /// Schedules scans, because the store may have orphans that are not tracked here.

@@ -63,13 +63,7 @@ pub fn unseal(path: &Path) -> io::Result<()> {
 /// Makes the path absolute, and creates and resolves its parent directory. The mount point itself is not accessed,
 /// because a stale mount on it would make every access fail.
 fn resolve(path: &Path) -> Result<PathBuf, MountError> {
-    let failed = |attempt| {
-        move |source| MountError::Point {
-            attempt,
-            path: path.to_owned(),
-            source,
-        }
-    };
+    let failed = |attempt| failed_at(path, attempt);
     let path = std::path::absolute(path).map_err(failed("finding"))?;
     let Some((parent, name)) = path.parent().zip(path.file_name()) else {
         return Err(MountError::NotDirectory { path });
@@ -121,13 +115,7 @@ fn probe(path: &Path) -> Option<Result<(), Errno>> {
 
 /// Creates the directory if it is missing. Fails if the path is anything but an empty directory.
 fn ensure_empty_directory(path: &Path) -> Result<(), MountError> {
-    let failed = |attempt| {
-        move |source| MountError::Point {
-            attempt,
-            path: path.to_owned(),
-            source,
-        }
-    };
+    let failed = |attempt| failed_at(path, attempt);
     match fs::symlink_metadata(path) {
         Ok(found) if !found.is_dir() => return Err(MountError::NotDirectory { path: path.to_owned() }),
         Ok(_) => {}
@@ -144,6 +132,11 @@ fn ensure_empty_directory(path: &Path) -> Result<(), MountError> {
     }
 }
 
+fn failed_at(path: &Path, attempt: &'static str) -> impl FnOnce(io::Error) -> MountError + use<> {
+    let path = path.to_owned();
+    move |source| MountError::Point { attempt, path, source }
+}
+
 fn open_dir(path: &Path) -> rustix::io::Result<OwnedFd> {
     open(
         path,
@@ -154,11 +147,7 @@ fn open_dir(path: &Path) -> rustix::io::Result<OwnedFd> {
 
 /// Protects the mount point. Mode 0 keeps users out, and the immutable flag keeps root from writing too.
 fn protect(path: &Path) -> Result<(), MountError> {
-    let failed = |source: Errno| MountError::Point {
-        attempt: "closing",
-        path: path.to_owned(),
-        source: source.into(),
-    };
+    let failed = |source: Errno| failed_at(path, "closing")(source.into());
     let dir = open_dir(path).map_err(failed)?;
     let flags = ioctl_getflags(&dir);
     let has_permissions = fstat(&dir).map_err(failed)?.st_mode & 0o7777 != 0;

@@ -2,7 +2,7 @@
 //! any other name fails with `EAGAIN`, and a change with `EROFS`, so nothing can be written to the underlying directory.
 //! The mount is not flagged read-only, because monitoring takes that for a broken disk.
 
-use crate::protocol::errno;
+use crate::protocol::{attr, errno};
 use fuser::{
     BsdFileFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenAccMode,
     OpenFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyXattr,
@@ -11,7 +11,7 @@ use fuser::{
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 pub(crate) const NOTICE: &str = "NOT-ACTIVE-HERE";
 
@@ -48,19 +48,11 @@ impl Standby {
         Some(FileAttr {
             ino,
             size,
-            blocks: 0,
-            atime: UNIX_EPOCH,
-            mtime: UNIX_EPOCH,
-            ctime: UNIX_EPOCH,
-            crtime: UNIX_EPOCH,
             kind,
             perm,
             nlink,
-            uid: 0,
-            gid: 0,
-            rdev: 0,
             blksize: 4096,
-            flags: 0,
+            ..attr::absent()
         })
     }
 }

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use holdfast_storage::types::Ino;
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{RwLock, RwLockReadGuard};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -40,10 +40,6 @@ pub(super) struct Aliases {
 impl Aliases {
     fn read(&self) -> Option<RwLockReadGuard<'_, Maps>> {
         self.is_used().then(|| self.maps.read())
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Maps> {
-        self.maps.write()
     }
 
     pub(super) fn is_used(&self) -> bool {
@@ -89,7 +85,7 @@ impl Aliases {
     /// Begins a swap. Call this before the names change, so that no lookup shows the kernel a wrong number.
     pub(super) fn announce(&self, truncated: Ino, successor: Ino, part: Bytes) {
         let known_as = self.in_kernel(truncated);
-        let mut maps = self.write();
+        let mut maps = self.maps.write();
         maps.in_kernel.insert(successor, known_as);
         maps.in_store.insert(successor, truncated);
         maps.pending.insert(truncated, Swap { successor, part });
@@ -99,7 +95,7 @@ impl Aliases {
     /// Completes the swap if the successor has got the name, and otherwise undoes it. Call this before the kernel gets
     /// the answer to the truncation.
     pub(super) fn conclude(&self, truncated: Ino, has_happened: bool) {
-        let mut maps = self.write();
+        let mut maps = self.maps.write();
         let Some(Swap { successor, .. }) = maps.pending.remove(&truncated) else {
             return;
         };
@@ -115,7 +111,7 @@ impl Aliases {
 
     /// Call this when the inode is gone from the store.
     pub(super) fn forget_stored(&self, stored: Ino) {
-        let mut maps = self.write();
+        let mut maps = self.maps.write();
         if let Some(known_as) = maps.in_kernel.remove(&stored)
             && maps.in_store.get(&known_as) == Some(&stored)
         {

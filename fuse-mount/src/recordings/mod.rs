@@ -23,7 +23,7 @@ use crate::cache::invalidation::WHOLE_FILE;
 use crate::cache::kernel::Kernel;
 use crate::cache::open_files::OpenFiles;
 use crate::cache::orphans::Orphans;
-use crate::options::{ClassRule, Options};
+use crate::options::{ClassRule, Options, SharedClasses};
 use crate::protocol::class;
 use aliases::Aliases;
 use bytes::Bytes;
@@ -81,8 +81,7 @@ pub struct Recordings {
     kernel: OnceLock<Weak<Kernel>>,
     deadline_ms: u64,
     rules: Mutex<RecordingRules>,
-    /// Only its classes are used, which may change.
-    options: Options,
+    classes: SharedClasses,
     aliases: Aliases,
     names: Names,
     changes: Mutex<Changes>,
@@ -125,7 +124,7 @@ impl Recordings {
             kernel: OnceLock::new(),
             deadline_ms: u64::try_from(options.deadline.as_millis()).unwrap_or(u64::MAX),
             rules: Mutex::new(options.recordings),
-            options: options.clone(),
+            classes: options.classes.clone(),
             aliases: Aliases::default(),
             names: Names::default(),
             changes: Mutex::default(),
@@ -209,7 +208,7 @@ impl Recordings {
     /// Returns the inodes that are now at the `[classes]` paths for recordings, each with its configured class.
     pub fn configured(&self) -> Result<HashMap<Ino, Class>, Failure> {
         let mut found = HashMap::new();
-        let classes = self.options.current_classes();
+        let classes = self.classes.get();
         let roots = || classes.iter().filter(|rule| rule.class == Class::Recordings);
         let matters = |rule: &&ClassRule| roots().any(|root| rule.path.starts_with(&root.path));
         for rule in classes.iter().filter(matters) {

@@ -67,6 +67,14 @@ impl<B: Backend> ActiveFilesystem<B> {
         Self { dispatcher }
     }
 
+    /// Submits a change whose reply carries no data, unless the request was invalid.
+    fn change_or_refuse(&self, reply: ReplyEmpty, op: Result<Op, Failure>) {
+        match op {
+            Ok(op) => self.dispatcher.change_only(reply, op),
+            Err(failure) => reply.refuse(failure),
+        }
+    }
+
     /// Submits a change that creates a file, and opens that file.
     fn created(&self, reply: ReplyCreate, op: Op, flags: i32) {
         let access = Access::from_flags(flags);
@@ -220,17 +228,9 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         } else {
             mode & libc::S_IFMT
         };
-        self.dispatcher.change_entry(
-            reply,
-            create(
-                caller(req, umask),
-                parent,
-                name,
-                kind | mode & 0o7777,
-                rdev,
-                Bytes::new(),
-            ),
-        );
+        let mode = kind | mode & 0o7777;
+        let op = create(caller(req, umask), parent, name, mode, rdev, Bytes::new());
+        self.dispatcher.change_entry(reply, op);
     }
 
     fn mkdir(
@@ -245,7 +245,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     ) {
         let (caller, name, mode) = (caller(req, umask), bytes(name), libc::S_IFDIR | mode & 0o7777);
         let parent = ino(parent);
-        let rules = self.dispatcher.options.current_classes();
+        let rules = self.dispatcher.options.classes.get();
         let named = name.clone();
         let find = move |dispatcher: &Arc<Dispatcher<B>>| class::of_new(&*dispatcher.backend, &rules, parent, &named);
         let deadline_ms = self.dispatcher.deadline_ms();
@@ -271,33 +271,27 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.dispatcher.change_only(
-            reply,
-            Op::Unlink {
-                parent: ino(parent),
-                name: bytes(name),
-                caller: caller(req, 0),
-            },
-        );
+        let op = Op::Unlink {
+            parent: ino(parent),
+            name: bytes(name),
+            caller: caller(req, 0),
+        };
+        self.dispatcher.change_only(reply, op);
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.dispatcher.change_only(
-            reply,
-            Op::Rmdir {
-                parent: ino(parent),
-                name: bytes(name),
-                caller: caller(req, 0),
-            },
-        );
+        let op = Op::Rmdir {
+            parent: ino(parent),
+            name: bytes(name),
+            caller: caller(req, 0),
+        };
+        self.dispatcher.change_only(reply, op);
     }
 
     fn symlink(&self, req: &Request, parent: INodeNo, name: &OsStr, target: &Path, _owner: Owner, reply: ReplyEntry) {
         let target = bytes(target.as_os_str());
-        self.dispatcher.change_entry(
-            reply,
-            create(caller(req, 0), parent, name, libc::S_IFLNK | 0o777, 0, target),
-        );
+        let op = create(caller(req, 0), parent, name, libc::S_IFLNK | 0o777, 0, target);
+        self.dispatcher.change_entry(reply, op);
     }
 
     fn rename(
@@ -311,31 +305,24 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let how = match rename_how(flags) {
-            Ok(how) => how,
-            Err(failure) => return reply.refuse(failure),
-        };
-        let (from_name, to_name) = (bytes(name), bytes(newname));
-        let op = Op::Rename {
+        let op = rename_how(flags).map(|how| Op::Rename {
             from: ino(parent),
-            from_name,
+            from_name: bytes(name),
             to: ino(newparent),
-            to_name,
+            to_name: bytes(newname),
             how,
             caller: caller(req, 0),
-        };
-        self.dispatcher.change_only(reply, op);
+        });
+        self.change_or_refuse(reply, op);
     }
 
     fn link(&self, _req: &Request, number: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
-        self.dispatcher.change_entry(
-            reply,
-            Op::Link {
-                ino: ino(number),
-                parent: ino(newparent),
-                name: bytes(newname),
-            },
-        );
+        let op = Op::Link {
+            ino: ino(number),
+            parent: ino(newparent),
+            name: bytes(newname),
+        };
+        self.dispatcher.change_entry(reply, op);
     }
 
     fn open(&self, _req: &Request, number: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
@@ -387,14 +374,8 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _owner: Owner,
         reply: ReplyCreate,
     ) {
-        let op = create(
-            caller(req, umask),
-            parent,
-            name,
-            libc::S_IFREG | mode & 0o7777,
-            0,
-            Bytes::new(),
-        );
+        let mode = libc::S_IFREG | mode & 0o7777;
+        let op = create(caller(req, umask), parent, name, mode, 0, Bytes::new());
         self.created(reply, op, flags);
     }
 
@@ -594,32 +575,21 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        if let Some(own) = class::Attribute::named(name.as_bytes()) {
-            if flags & libc::XATTR_CREATE != 0 {
-                // Every file already has a class.
-                return reply.refuse(Refusal::Exists.into());
-            }
-            return match own.set(uid(req), ino(number), Some(value)) {
-                Ok(op) => self.dispatcher.change_only(reply, op),
-                Err(failure) => reply.refuse(failure),
-            };
-        }
-        match xattr::supported(name.as_bytes()).and_then(|()| set_xattr_how(flags)) {
-            Ok(how) => {
-                let (name, value) = (bytes(name), Bytes::copy_from_slice(value));
-                self.dispatcher.change_only(
-                    reply,
-                    Op::SetXattr {
-                        ino: ino(number),
-                        name,
-                        value,
-                        how,
-                        caller: caller(req, 0),
-                    },
-                );
-            }
-            Err(failure) => reply.refuse(failure),
-        }
+        let op = match class::Attribute::named(name.as_bytes()) {
+            // Every file already has a class.
+            Some(_) if flags & libc::XATTR_CREATE != 0 => Err(Refusal::Exists.into()),
+            Some(own) => own.set(uid(req), ino(number), Some(value)),
+            None => xattr::supported(name.as_bytes())
+                .and_then(|()| set_xattr_how(flags))
+                .map(|how| Op::SetXattr {
+                    ino: ino(number),
+                    name: bytes(name),
+                    value: Bytes::copy_from_slice(value),
+                    how,
+                    caller: caller(req, 0),
+                }),
+        };
+        self.change_or_refuse(reply, op);
     }
 
     fn getxattr(&self, _req: &Request, number: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
@@ -648,22 +618,14 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     }
 
     fn removexattr(&self, req: &Request, number: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        if let Some(own) = class::Attribute::named(name.as_bytes()) {
-            return match own.set(uid(req), ino(number), None) {
-                Ok(op) => self.dispatcher.change_only(reply, op),
-                Err(failure) => reply.refuse(failure),
-            };
-        }
-        match xattr::supported(name.as_bytes()) {
-            Ok(()) => self.dispatcher.change_only(
-                reply,
-                Op::RemoveXattr {
-                    ino: ino(number),
-                    name: bytes(name),
-                },
-            ),
-            Err(failure) => reply.refuse(failure),
-        }
+        let op = match class::Attribute::named(name.as_bytes()) {
+            Some(own) => own.set(uid(req), ino(number), None),
+            None => xattr::supported(name.as_bytes()).map(|()| Op::RemoveXattr {
+                ino: ino(number),
+                name: bytes(name),
+            }),
+        };
+        self.change_or_refuse(reply, op);
     }
 
     fn fallocate(

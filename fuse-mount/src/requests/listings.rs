@@ -4,7 +4,7 @@
 //! example to replace each file, would meet its own new entries forever.
 
 use fuser::FileHandle;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -16,26 +16,22 @@ pub(crate) struct Listings {
 }
 
 impl Listings {
-    fn ends(&self) -> MutexGuard<'_, HashMap<u64, u64>> {
-        self.ends.lock()
-    }
-
     pub(crate) fn open(&self) -> FileHandle {
         FileHandle(self.opened.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Starts a listing, or restarts it after `rewinddir`.
     pub(crate) fn begin(&self, handle: FileHandle, end: u64) {
-        self.ends().insert(handle.0, end);
+        self.ends.lock().insert(handle.0, end);
     }
 
     /// Returns the cookie at which the handle's listing stops. There is no limit if the handle has never read from
     /// offset 0, as when a program seeks to a position that it saved from another handle.
     pub(crate) fn end(&self, handle: FileHandle) -> u64 {
-        self.ends().get(&handle.0).copied().unwrap_or(u64::MAX)
+        self.ends.lock().get(&handle.0).copied().unwrap_or(u64::MAX)
     }
 
     pub(crate) fn close(&self, handle: FileHandle) {
-        self.ends().remove(&handle.0);
+        self.ends.lock().remove(&handle.0);
     }
 }

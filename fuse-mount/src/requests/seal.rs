@@ -12,7 +12,7 @@ use holdfast_storage::meta::class::Close;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::{Op, Reply};
 use holdfast_storage::types::{Ino, Time};
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::sync::Arc;
@@ -83,12 +83,8 @@ struct Queue {
 }
 
 impl Queue {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     fn push(&self, job: Job) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.ended || state.inodes.contains(&job.ino) {
             return;
         }
@@ -106,7 +102,7 @@ impl Queue {
 
     /// Waits for the next job. Returns `None` when the mount has ended.
     fn pop(&self) -> Option<Job> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         self.changed
             .wait_while(&mut state, |state| state.jobs.is_empty() && !state.ended);
         let (_, job) = state.jobs.pop_first()?;
@@ -153,7 +149,7 @@ impl Seals {
 
 impl Drop for Seals {
     fn drop(&mut self) {
-        let mut state = self.queue.state();
+        let mut state = self.queue.state.lock();
         state.ended = true;
         state.jobs.clear();
         state.inodes.clear();

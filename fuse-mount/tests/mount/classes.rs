@@ -52,17 +52,16 @@ fn ruled() -> Fixture {
         path: path.iter().map(|name| (*name).into()).collect(),
         class,
     };
-    Fixture::with(Options {
-        classes: [
-            rule(&["db"], Class::Database),
-            rule(&["pbx", "recordings"], Class::Recordings),
-            rule(&["pbx", "log"], Class::Logs),
-            rule(&["prompts"], Class::Prompts),
-            rule(&["safe"], Class::Durable),
-        ]
-        .into(),
-        ..Options::default()
-    })
+    let options = Options::default();
+    let rules = [
+        rule(&["db"], Class::Database),
+        rule(&["pbx", "recordings"], Class::Recordings),
+        rule(&["pbx", "log"], Class::Logs),
+        rule(&["prompts"], Class::Prompts),
+        rule(&["safe"], Class::Durable),
+    ];
+    options.classes.set(rules.into());
+    Fixture::with(options)
 }
 
 #[test]

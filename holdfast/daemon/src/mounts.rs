@@ -312,7 +312,7 @@ fn mount(local: &Arc<LocalNode>, kind: MountKind) -> Result<Mounted, MountError>
         MountKind::Active(epoch) => {
             let options = Options {
                 deadline: request_deadline(&local.config),
-                changing_classes: Some(local.live.classes.clone()),
+                classes: local.live.classes.clone(),
                 recordings: holdfast_recordings::service::rules(&local.live.current().config.recordings),
                 ..Options::default()
             };
