@@ -337,16 +337,8 @@ fn a_resync_removes_the_blocks_of_the_log_that_it_gives_up() {
     let applied = [Step::Append(BLOCK), Step::Log, Step::Apply(1), Step::Checkpoint];
     let replica = Replica::after(&[&applied[..], &[Step::Append(2 * BLOCK), Step::Log]].concat());
     assert_eq!(replica.backing_len(), 3 * BLOCK);
-    Target::begin(
-        replica.disk.clone(),
-        replica.meta.clone(),
-        &identity(),
-        true,
-        None,
-        0,
-        &mut |_, _| {},
-    )
-    .unwrap();
+    let (disk, meta) = (replica.disk.clone(), replica.meta.clone());
+    Target::begin(disk, meta, &identity(), true, None, 0, &mut |_, _| {}).unwrap();
     assert_eq!(replica.backing_len(), BLOCK);
 }
 

@@ -220,10 +220,7 @@ impl Run {
         Self {
             disk,
             log,
-            model: Model {
-                hard_state: HardState::default(),
-                ..Model::default()
-            },
+            model: Model::default(),
             segments: u64::from(SMALL.segments),
         }
     }
@@ -257,11 +254,8 @@ impl Run {
     fn step(&mut self, op: &Op) -> Result<(), Crashed> {
         match op {
             Op::Trim { keep } => {
-                self.model.trimmed.0 = self
-                    .model
-                    .trimmed
-                    .0
-                    .max(self.model.hard_state.commit.0.saturating_sub(*keep));
+                let checkpoint = LogIndex(self.model.hard_state.commit.0.saturating_sub(*keep));
+                self.model.trimmed = self.model.trimmed.max(checkpoint);
                 self.log.trim(self.model.trimmed);
                 Ok(())
             }

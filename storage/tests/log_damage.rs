@@ -23,6 +23,14 @@ fn entry(index: u64, term: u64, size: usize) -> LogEntry {
     }
 }
 
+fn hard_state(term: u64, vote: u64, commit: u64) -> HardState {
+    HardState {
+        term: Term(term),
+        vote,
+        commit: LogIndex(commit),
+    }
+}
+
 fn new_log() -> (SimDisk, Log<SimDisk>) {
     let disk = SimDisk::new();
     Log::format(disk.clone(), SMALL, ID).expect("formats");
@@ -49,14 +57,8 @@ const FIRST: &str = "log/0000000000000001.seg";
 fn an_append_is_one_write_with_its_sync() {
     let (disk, mut log) = with_entries(1);
     let before = disk.calls();
-    log.append(
-        Some(HardState {
-            term: Term(1),
-            ..HardState::default()
-        }),
-        &[entry(2, 1, 3900)],
-    )
-    .expect("appends");
+    log.append(Some(hard_state(1, 0, 0)), &[entry(2, 1, 3900)])
+        .expect("appends");
     assert_eq!(disk.calls() - before, 1);
 }
 
@@ -146,11 +148,7 @@ fn corruption_in_what_is_checkpointed_is_passed() {
     for (segment, at) in [(1, 500), (1, 7 * 4096), (2, 0), (2, 3 * 4096 + 8), (2, 7 * 4096 + 130)] {
         for trimmed in 0..=28 {
             let (disk, mut log) = with_entries(28);
-            let state = HardState {
-                term: Term(7),
-                vote: 3,
-                commit: LogIndex(20),
-            };
+            let state = hard_state(7, 3, 20);
             log.append(Some(state), &[]).expect("appends");
             drop(log);
             disk.corrupt(&format!("log/{segment:016x}.seg"), at).expect("there");
@@ -243,11 +241,7 @@ fn corruption_in_the_last_batch_is_cut_and_said_and_never_comes_back() {
 #[test]
 fn losing_what_was_committed_or_checkpointed_is_refused() {
     let (disk, mut log) = with_entries(5);
-    let state = HardState {
-        term: Term(1),
-        vote: 1,
-        commit: LogIndex(5),
-    };
+    let state = hard_state(1, 1, 5);
     log.append(Some(state), &[]).expect("appends");
     log.append(None, &[entry(6, 1, 10)]).expect("appends");
     drop(log);
@@ -315,11 +309,7 @@ fn a_full_log_says_so_and_goes_on_after_a_trim() {
 #[test]
 fn the_hard_state_outlives_the_segment_it_was_written_to() {
     let (disk, mut log) = new_log();
-    let state = HardState {
-        term: Term(7),
-        vote: 2,
-        commit: LogIndex::ZERO,
-    };
+    let state = hard_state(7, 2, 0);
     log.append(Some(state), &[]).expect("appends");
     for index in 1..200 {
         log.append(None, &[entry(index, 7, 3000)]).expect("appends");
@@ -333,27 +323,15 @@ fn the_hard_state_outlives_the_segment_it_was_written_to() {
 fn gaps_and_replacing_what_is_checkpointed_are_refused() {
     let (_, mut log) = with_entries(5);
     log.trim(LogIndex(3));
-    assert!(matches!(
-        log.append(None, &[entry(7, 1, 1)]),
-        Err(LogError::OutOfOrder { .. })
-    ));
-    assert!(matches!(
-        log.append(None, &[entry(3, 1, 1)]),
-        Err(LogError::OutOfOrder { .. })
-    ));
-    assert!(matches!(
-        log.append(None, &[entry(6, 1, 1), entry(8, 1, 1)]),
-        Err(LogError::OutOfOrder { .. })
-    ));
+    for indexes in [&[7][..], &[3], &[6, 8]] {
+        let entries = Vec::from_iter(indexes.iter().map(|index| entry(*index, 1, 1)));
+        assert!(matches!(log.append(None, &entries), Err(LogError::OutOfOrder { .. })));
+    }
     assert!(matches!(
         log.append(None, &[entry(6, 1, 40_000)]),
         Err(LogError::TooBig { .. })
     ));
-    let beyond = HardState {
-        term: Term(1),
-        vote: 0,
-        commit: LogIndex(7),
-    };
+    let beyond = hard_state(1, 0, 7);
     assert!(matches!(
         log.append(Some(beyond), &[entry(6, 1, 1)]),
         Err(LogError::OutOfOrder { .. })
@@ -369,11 +347,7 @@ fn a_log_that_goes_on_behind_a_copy_is_refused_without_its_beginning() {
     const BEFORE: LogIndex = LogIndex(1442);
     let (disk, log) = with_entries(9);
     drop(log);
-    let state = HardState {
-        term: Term(3),
-        vote: 2,
-        commit: BEFORE,
-    };
+    let state = hard_state(3, 2, BEFORE.0);
     Log::begin_after(disk.clone(), NEW, (BEFORE, Term(2)), state).expect("begins anew");
     let (_, found) = Log::open(disk.clone(), NEW, BEFORE).expect("opens");
     assert_eq!((found.first, found.last), (BEFORE.next(), BEFORE));
@@ -429,11 +403,7 @@ fn after_a_failed_write_nothing_more_is_written() {
 #[test]
 fn the_layout_on_disk_is_the_one_that_is_documented() {
     let (disk, mut log) = new_log();
-    let state = HardState {
-        term: Term(3),
-        vote: 2,
-        commit: LogIndex(1),
-    };
+    let state = hard_state(3, 2, 1);
     let small = |index, data: &'static [u8]| LogEntry {
         index: LogIndex(index),
         term: Term(3),

@@ -4,6 +4,7 @@
 #[path = "../../tests/recorded.rs"]
 mod fixtures;
 
+use crate::model::build;
 use crate::node::Node;
 use bytes::Bytes;
 use holdfast_storage::data;
@@ -73,12 +74,7 @@ fn live_in(format: u32) -> Node<SimDisk> {
             after_bytes: 0,
         });
     }
-    let write = |offset, data: &[u8]| Op::Write {
-        ino: CALL,
-        offset,
-        data: Bytes::copy_from_slice(data),
-        clear_setid: false,
-    };
+    let write = |offset, data: &[u8]| build::write(CALL, offset, data.to_vec());
     let attribute = Op::SetXattr {
         ino: CALL,
         name: "user.caller".into(),

@@ -100,10 +100,7 @@ fn a_few_keys_are_answered_one_by_one() {
             from: Bytes::new(),
             limit,
         };
-        node.sequence(vec![Effect::Check { id: 1, part }]);
-        node.append().expect("appends");
-        let part = node.apply(usize::MAX).expect("applies").pop().expect("an answer");
-        part.found.expect("found")
+        node.check(part).found.expect("found")
     };
     let few = ask(holdfast_storage::integrity::check::LISTED);
     assert_eq!(few.keys.len() as u64, few.count);

@@ -42,7 +42,12 @@ pub(crate) struct Alive<'l, 's> {
     pub(crate) during: &'s [Step],
 }
 
-impl Alive<'_, '_> {
+impl<'l> Alive<'l, '_> {
+    /// Returns a source that makes no changes during the resync.
+    pub(crate) fn idle(life: &'l mut Life<SimDisk>) -> Self {
+        Self { life, during: &[] }
+    }
+
     fn go_on(&mut self) {
         if let Some((step, rest)) = self.during.split_first() {
             self.during = rest;
@@ -94,7 +99,7 @@ pub(crate) fn pass(
     }
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Fate {
     piece_keys: usize,
     /// For each pass, the number of requests after which the connection breaks. `crashes` has, for each attempt, the
@@ -246,16 +251,6 @@ fn fates() -> impl Strategy<Value = Fate> {
         })
 }
 
-impl std::fmt::Debug for Fate {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "pieces of {} keys, breaks {:?}, crashes {:?}, sound {}, seed {}",
-            self.piece_keys, self.breaks, self.crashes, self.sound, self.seed
-        )
-    }
-}
-
 fn copy_of(before: &[Step], during: &[Step], after: &[Step], stale: &[Step], fate: &Fate) {
     let mut source = life(before);
     // The target's contents may be unrelated to the source's. Its checksums match its files, because it has not
@@ -320,10 +315,7 @@ fn a_copy_whose_sync_failed_copies_again_what_never_got_to_the_disk() {
         source.node.make_file(crate::model::at(1), LEN);
         source.node.apply_all();
         source.node.checkpoint().expect("nothing fails here");
-        let mut alive = Alive {
-            life: &mut source,
-            during: &[],
-        };
+        let mut alive = Alive::idle(&mut source);
         let Node { disk, meta, log, .. } = Life::begin(SimDisk::new()).node;
         drop(log);
         let fate = Fate {
@@ -451,10 +443,7 @@ fn a_resynced_store_knows_the_entries_that_it_has_yet_to_apply() {
         piece_keys: 10,
         ..Fate::default()
     };
-    let mut alive = Alive {
-        life: &mut source,
-        during: &[],
-    };
+    let mut alive = Alive::idle(&mut source);
     let copy = copy_all(&mut alive, Life::begin(SimDisk::new()).node, &fate);
     assert!(copy.store.applied() < tip.last);
     assert_eq!(copy.store.awaited_entries(), Some(tip));

@@ -9,7 +9,7 @@ use holdfast_storage::disk::Disk as _;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::meta::{Change, Meta};
-use holdfast_storage::resync::{Source, history};
+use holdfast_storage::resync::{Source, Target, history};
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::LogIndex;
 use proptest::prelude::*;
@@ -35,7 +35,7 @@ fn repair(before: &[Step], missed: &[Step], kind: u8, crashes: &[u64], seed: u64
     let mut resync = || -> Result<Identity, StoreError> {
         let identity = Identity::read(&disk)?.expect("it is formatted");
         let (store, reserve) = (disk.clone(), Some(1 << 20));
-        let mut target = holdfast_storage::resync::Target::begin(
+        let mut target = Target::begin(
             store,
             meta.clone(),
             &identity,
@@ -47,8 +47,7 @@ fn repair(before: &[Step], missed: &[Step], kind: u8, crashes: &[u64], seed: u64
         if identity.joined == LogIndex::ZERO {
             assert_eq!(target.history()?, own_history);
         }
-        let (life, during) = (&mut source, &[][..]);
-        pass(&mut target, &reader, &mut Alive { life, during }, &mut { u32::MAX })?;
+        pass(&mut target, &reader, &mut Alive::idle(&mut source), &mut { u32::MAX })?;
         target.finish(&identity, [8; 16], joint)
     };
     for (calls, attempt) in crashes.iter().zip(0..) {
@@ -95,8 +94,7 @@ fn the_committed_entries_are_known_after_the_ancestry_is_lost() {
     node.checkpoint().unwrap();
     let (committed, Node { disk, meta, .. }) = (node.logged(), node);
     meta.corrupt(Bytes::from_static(b"z")..Bytes::from_static(b"zz"));
-    let target =
-        holdfast_storage::resync::Target::begin(disk, meta, &identity(), true, None, 0, &mut |_, _| {}).unwrap();
+    let target = Target::begin(disk, meta, &identity(), true, None, 0, &mut |_, _| {}).unwrap();
     assert_eq!(target.ancestry().unwrap().tip().unwrap().last, committed);
     // The checksums come from the data files, so no data has to be fetched.
     assert!(target.size().unwrap().bytes >= 64 * 4096);
@@ -141,12 +139,8 @@ fn only_a_resync_replaces_a_database_that_does_not_open() {
     create_corrupt(directory.path(), "MANIFEST");
     assert!(Rocks::open(directory.path()).is_err() && Rocks::create(directory.path()).is_err());
     assert!(Rocks::corruption_in(directory.path()).is_some());
-    assert!(
-        Rocks::create_for_resync(directory.path())
-            .unwrap()
-            .corruption()
-            .is_some()
-    );
+    let replaced = Rocks::create_for_resync(directory.path()).unwrap();
+    assert!(replaced.corruption().is_some());
 }
 
 #[test]
@@ -160,12 +154,8 @@ fn a_database_without_its_list_of_files_is_corrupt() {
             }
         }
         assert!(Rocks::open(directory.path()).is_err());
-        assert!(
-            Rocks::create_for_resync(directory.path())
-                .unwrap()
-                .corruption()
-                .is_some()
-        );
+        let replaced = Rocks::create_for_resync(directory.path()).unwrap();
+        assert!(replaced.corruption().is_some());
     }
 }
 

@@ -8,8 +8,8 @@ use holdfast_storage::data::{self, sums};
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow};
 use holdfast_storage::error::{LogError, StoreError, chain};
-use holdfast_storage::integrity::check::{self as checks, Found, Part};
-use holdfast_storage::log::effects::{CheckPart, Effect};
+use holdfast_storage::integrity::check::{self as checks, Found};
+use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open;
 use holdfast_storage::plan::op::Op;
@@ -103,12 +103,6 @@ fn is_corrupt(read: &Result<bytes::Bytes, ReadError>, block: u64) -> bool {
     matches!(read, Err(ReadError::Store(StoreError::Corrupt { ino: FILE, offset })) if *offset == block * BLOCK)
 }
 
-fn check(node: &mut Node<SimDisk>, part: CheckPart) -> Part {
-    node.sequence(vec![Effect::Check { id: 5, part }]);
-    node.append().expect("appends");
-    node.apply(usize::MAX).expect("applies").pop().expect("an answer")
-}
-
 fn damaged(found: &Found) -> Vec<u64> {
     let blocks = (0..).zip(&found.sums);
     blocks
@@ -129,7 +123,7 @@ fn data_part(ino: Ino) -> CheckPart {
 fn corruption_is_found_by_reads_and_by_the_checker() {
     let disk = SimDisk::new();
     let mut node = four_blocks(&disk);
-    assert!(check(&mut node, data_part(FILE)).found.is_ok());
+    assert!(node.check(data_part(FILE)).found.is_ok());
     disk.corrupt(&data::path(FILE), BLOCK + 77).expect("the file is there");
     assert!(is_corrupt(&node.store.read(FILE, 0, 3 * BLOCK as usize), 1));
     assert!(is_corrupt(&node.store.read(FILE, BLOCK, 1), 1));
@@ -138,7 +132,7 @@ fn corruption_is_found_by_reads_and_by_the_checker() {
         node.store.read(FILE, 2 * BLOCK, BLOCK as usize).is_ok(),
         "the other blocks are sound"
     );
-    let found = check(&mut node, data_part(FILE)).found.expect("answers");
+    let found = node.check(data_part(FILE)).found.expect("answers");
     assert_eq!(damaged(&found), [1]);
 }
 
@@ -158,7 +152,7 @@ fn corruption_is_found_at_its_place_in_every_piece_of_a_long_part() {
         disk.corrupt(&data::path(FILE), block * BLOCK)
             .expect("the file is there");
     }
-    let found = check(&mut node, data_part(FILE)).found.expect("answers");
+    let found = node.check(data_part(FILE)).found.expect("answers");
     assert_eq!(damaged(&found), corrupt);
 }
 
@@ -191,13 +185,7 @@ fn corruption_is_not_laundered_by_changes_to_a_part_of_the_block() {
     let part: [Op; 3] = [
         write(BLOCK + 1000, 100),
         build::truncate(FILE, BLOCK + 2000),
-        Op::Fallocate {
-            ino: FILE,
-            offset: BLOCK + 10,
-            len: 20,
-            how: holdfast_storage::plan::op::Fallocate::Punch,
-            clear_setid: false,
-        },
+        build::punch(FILE, BLOCK + 10, 20),
     ];
     for op in part {
         let disk = SimDisk::new();
@@ -206,7 +194,7 @@ fn corruption_is_not_laundered_by_changes_to_a_part_of_the_block() {
         node.propose(at(2), &op).expect("is done");
         node.apply_all();
         assert!(is_corrupt(&node.store.read(FILE, BLOCK, 1), 1), "after {op:?}");
-        let found = check(&mut node, data_part(FILE)).found.expect("answers");
+        let found = node.check(data_part(FILE)).found.expect("answers");
         assert_eq!(damaged(&found), [1], "after {op:?}");
 
         // A restart does not hide the corruption either: redo finds the block marked as damaged.
@@ -417,7 +405,7 @@ fn parts(node: &mut Node<SimDisk>) -> Vec<Result<Found, String>> {
             from: from.clone(),
             limit: 5,
         };
-        let part = check(node, part).found;
+        let part = node.check(part).found;
         let meta = part.clone().expect("metadata can be read");
         found.push(part);
         sizes += meta.sizes;
@@ -434,21 +422,13 @@ fn parts(node: &mut Node<SimDisk>) -> Vec<Result<Found, String>> {
             // The rest of a huge file is almost entirely a hole, so only the first 3 MiB are checked.
             for offset in (0..size.min(3 << 20)).step_by(1 << 20) {
                 let len = 1 << 20;
-                found.push(check(node, CheckPart::Data { ino, offset, len }).found);
+                found.push(node.check(CheckPart::Data { ino, offset, len }).found);
             }
         }
         unlisted = listed.next;
     }
     assert_eq!(sizes, 0, "the same files");
     found
-}
-
-fn digest(node: &mut Node<SimDisk>) -> Vec<u8> {
-    let part = CheckPart::Meta {
-        from: bytes::Bytes::new(),
-        limit: 0,
-    };
-    check(node, part).found.expect("answers").hash
 }
 
 /// Applies the same entries on another node, with different batches and checkpoints.
@@ -488,7 +468,7 @@ proptest! {
         let mut other = follower(&mut life, seed);
         life.node.apply_all();
         prop_assert_eq!(parts(&mut life.node), parts(&mut other));
-        prop_assert_eq!(digest(&mut life.node), digest(&mut other));
+        prop_assert_eq!(life.node.digest(), other.digest());
         prop_assert_eq!(holdfast_storage::meta::digest::verify(&other.meta).expect("reads"), None);
     }
 }

@@ -6,13 +6,11 @@ use crate::node::script::{Life, Step, borders};
 use bytes::Bytes;
 use holdfast_storage::data::sums;
 use holdfast_storage::disk::sim::SimDisk;
-use holdfast_storage::log::effects::{CheckPart, Effect};
+use holdfast_storage::log::effects::Effect;
 use holdfast_storage::meta::{Change, Meta, digest, key};
 use holdfast_storage::store::checkpoint;
 use holdfast_storage::types::{Ino, LogIndex};
 use proptest::prelude::*;
-
-type Replica = Node<SimDisk>;
 
 #[derive(Clone, Debug)]
 enum Event {
@@ -30,17 +28,6 @@ fn event() -> impl Strategy<Value = Event> {
         1 => Just(Event::Checkpoint),
         1 => any::<u64>().prop_map(Event::Crash),
     ]
-}
-
-fn digest_of(node: &mut Replica) -> Vec<u8> {
-    let part = CheckPart::Meta {
-        from: Bytes::new(),
-        limit: 0,
-    };
-    node.sequence(vec![Effect::Check { id: 1, part }]);
-    node.append().expect("appends");
-    let part = node.apply(usize::MAX).expect("applies").pop().expect("an answer");
-    part.found.expect("found").hash
 }
 
 proptest! {
@@ -69,7 +56,7 @@ proptest! {
             }
         }
         let mut node = life.node;
-        let found = digest_of(&mut node);
+        let found = node.digest();
         prop_assert_eq!(digest::verify(&node.meta).expect("reads"), None);
         let read = node.log.reader().read(LogIndex(2), LogIndex(node.logged().0 + 1), usize::MAX);
         let Ok(entries) = read else {
@@ -79,7 +66,7 @@ proptest! {
         let mut other = Node::format(SimDisk::new(), at(0));
         other.waiting = entries;
         other.waiting.pop();
-        prop_assert_eq!(digest_of(&mut other), found);
+        prop_assert_eq!(other.digest(), found);
     }
 }
 
@@ -87,12 +74,12 @@ proptest! {
 fn what_was_changed_beside_it_is_found_and_said_from_then_on() {
     let mut node = Node::format(SimDisk::new(), at(0));
     let mut other = Node::format(SimDisk::new(), at(0));
-    let right = digest_of(&mut node);
-    assert_eq!(digest_of(&mut other), right);
+    let right = node.digest();
+    assert_eq!(other.digest(), right);
     let group = key::sums(Ino(9), 0);
     let put = Change::Put(group.clone(), Bytes::copy_from_slice(&sums::of(&[0; 4096])));
     node.meta.write(vec![put]).expect("writes");
-    assert_eq!(digest_of(&mut node), right, "it says what was applied");
+    assert_eq!(node.digest(), right, "it says what was applied");
     let mismatch = digest::verify(&node.meta)
         .expect("reads")
         .expect("holds something else");
@@ -107,11 +94,11 @@ fn what_was_changed_beside_it_is_found_and_said_from_then_on() {
         node.append().and_then(|()| node.apply(9)).expect("applies");
     }
     node.applier.correct_digest(mismatch).expect("writes");
-    let said = digest_of(&mut node);
-    assert_ne!(said, digest_of(&mut other));
+    let said = node.digest();
+    assert_ne!(said, other.digest());
     assert_eq!(digest::verify(&node.meta).expect("reads"), None);
     // The corrected digest survives a restart.
     let mut node = Node::open(node.disk.clone(), node.meta.clone()).expect("opens");
     node.apply(usize::MAX).expect("redoes");
-    assert_eq!(digest_of(&mut node), said);
+    assert_eq!(node.digest(), said);
 }

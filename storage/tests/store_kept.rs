@@ -215,10 +215,7 @@ fn store_and_source(changed: usize) -> (Stopped, Life<SimDisk>) {
 
 fn transfer(target: &mut Target<SimDisk, SimMeta>, source: &mut Life<SimDisk>) {
     let reader = Source::new(source.node.store.clone());
-    let mut alive = Alive {
-        life: source,
-        during: &[],
-    };
+    let mut alive = Alive::idle(source);
     assert!(pass(target, &reader, &mut alive, &mut { u32::MAX }).unwrap());
 }
 

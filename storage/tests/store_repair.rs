@@ -11,9 +11,9 @@ use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::integrity::check::Found;
 use holdfast_storage::integrity::repair::{self, Block, Key, RepairOutcome, Since, State};
 use holdfast_storage::integrity::scrub;
-use holdfast_storage::log::effects::{CheckPart, Effect};
+use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::meta::{Change, Meta, digest, key};
-use holdfast_storage::plan::op::{Fallocate, Op};
+use holdfast_storage::plan::op::Op;
 use holdfast_storage::store::checkpoint;
 use holdfast_storage::types::{BLOCK, Ino, LogIndex};
 use proptest::prelude::*;
@@ -53,9 +53,7 @@ fn on_both(sound: &mut Replica, other: &mut Replica, ops: &[Op]) -> (LogIndex, F
             offset: 0,
             len: 4 << 20,
         };
-        node.sequence(vec![Effect::Check { id: 5, part }]);
-        node.append().expect("appends");
-        let part = node.apply(usize::MAX).expect("applies").pop().expect("an answer");
+        let part = node.check(part);
         index = part.index;
         found.push(part.found.expect("found"));
     }
@@ -101,6 +99,11 @@ fn repair(other: &mut Replica, as_of: LogIndex, blocks: &[Block]) -> Vec<RepairO
         .applier
         .repair_blocks(&blocks, &since)
         .expect("the metadata store works")
+}
+
+fn repair_keys(node: &mut Replica, keys: &[Key]) -> Vec<RepairOutcome> {
+    let outcomes = node.applier.repair_keys(keys, &Since::default());
+    outcomes.expect("the metadata store works")
 }
 
 fn digest(node: &Replica) -> Option<Bytes> {
@@ -236,13 +239,7 @@ fn what_was_changed_since_is_not_repaired_with_old_bytes() {
 fn bytes_that_were_asked_for_before_a_change_are_too_late() {
     let whole = write(2 * BLOCK, BLOCK as usize, 9);
     let part = write(2 * BLOCK + 100, 50, 9);
-    let hole = Op::Fallocate {
-        ino: FILE,
-        how: Fallocate::Punch,
-        offset: 2 * BLOCK,
-        len: BLOCK,
-        clear_setid: false,
-    };
+    let hole = build::punch(FILE, 2 * BLOCK, BLOCK);
     let size = |size| build::truncate(FILE, size);
     for changes in [
         vec![whole],
@@ -298,8 +295,7 @@ fn a_file_whose_size_is_repaired_ends_there() {
     other.apply_all();
     let key = key::inode(FILE);
     let value = sound.store.meta.get(&key).expect("reads");
-    let repaired = other.applier.repair_keys(&[Key { key, value }], &Since::default());
-    assert_eq!(repaired.expect("works"), [RepairOutcome::Done]);
+    assert_eq!(repair_keys(&mut other, &[Key { key, value }]), [RepairOutcome::Done]);
     let (index, is, was) = on_both(&mut sound, &mut other, &[]);
     repair_all(&sound, &mut other, index, &is, &was);
     assert_eq!(digest(&other), digest(&sound));
@@ -330,11 +326,7 @@ fn what_is_gone_since_stays_gone() {
     );
     let key = key::dirent(Ino::ROOT, b"a");
     let value = sound.store.meta.get(&key).expect("reads");
-    other
-        .store
-        .meta
-        .write(vec![Change::Delete(key.clone())])
-        .expect("writes");
+    other.meta.write(vec![Change::Delete(key.clone())]).expect("writes");
     let unlink = Op::Unlink {
         parent: Ino::ROOT,
         name: "a".into(),
@@ -359,19 +351,10 @@ fn what_is_gone_since_stays_gone() {
 #[test]
 fn a_crash_between_bytes_and_checksum_is_repaired_like_anything_else() {
     let (mut sound, other) = twice();
-    let mut group = sound
-        .store
-        .meta
-        .get(&key::sums(FILE, 0))
-        .expect("reads")
-        .expect("is there")
-        .to_vec();
+    let key = key::sums(FILE, 0);
+    let mut group = sound.meta.get(&key).expect("reads").expect("is there").to_vec();
     group[16..32].fill(9);
-    other
-        .store
-        .meta
-        .write(vec![Change::Put(key::sums(FILE, 0), group.into())])
-        .expect("writes");
+    other.meta.write(vec![Change::Put(key, group.into())]).expect("writes");
     let mut other = Node::open(other.disk.clone(), other.meta.clone()).expect("opens");
     let (index, is, was) = on_both(&mut sound, &mut other, &[]);
     assert_eq!(was.sums[1], sums::DAMAGED);
@@ -417,25 +400,16 @@ fn keys_become_what_the_others_have() {
             key: key.clone(),
             value: Some(right.clone()),
         }];
-        assert_eq!(
-            node.applier.repair_keys(&repair, &Since::default()).expect("mends"),
-            [RepairOutcome::Done]
-        );
+        assert_eq!(repair_keys(&mut node, &repair), [RepairOutcome::Done]);
         assert_eq!(node.store.inode(FILE).expect("is there").size, BLOCKS * BLOCK - 1000);
-        assert_eq!(
-            node.applier.repair_keys(&repair, &Since::default()).expect("looks"),
-            [RepairOutcome::Sound]
-        );
+        assert_eq!(repair_keys(&mut node, &repair), [RepairOutcome::Sound]);
         assert_eq!(digest(&node), before);
     }
     let own = Key {
         key: Bytes::from_static(key::APPLIED),
         value: None,
     };
-    assert_eq!(
-        node.applier.repair_keys(&[own], &Since::default()).expect("refuses"),
-        [RepairOutcome::Changed]
-    );
+    assert_eq!(repair_keys(&mut node, &[own]), [RepairOutcome::Changed]);
 }
 
 /// When a repair deletes an inode that only this replica has, nothing else would ever remove its data.
@@ -446,10 +420,7 @@ fn an_inode_that_goes_takes_its_data_along() {
         key: key::inode(FILE),
         value: None,
     }];
-    assert_eq!(
-        node.applier.repair_keys(&gone, &Since::default()).expect("mends"),
-        [RepairOutcome::Done]
-    );
+    assert_eq!(repair_keys(&mut node, &gone), [RepairOutcome::Done]);
     assert_eq!(node.store.meta.get(&key::sums(FILE, 0)).expect("reads"), None);
     use holdfast_storage::disk::{Disk, OpenHow};
     assert!(node.disk.open(&data::path(FILE), OpenHow::default()).is_err());
@@ -474,13 +445,7 @@ fn event() -> impl Strategy<Value = Event> {
         (0..len, 1..9000usize, any::<u8>()).prop_map(move |(offset, len, byte)| write(offset, len, byte)),
         (0..BLOCKS).prop_map(|block| write(block * BLOCK, BLOCK as usize, 3)),
         (0..BLOCKS).prop_map(|block| write(block * BLOCK, BLOCK as usize, 0)),
-        (0..len, 1..9000u64).prop_map(|(offset, len)| Op::Fallocate {
-            ino: FILE,
-            offset,
-            len,
-            how: Fallocate::Punch,
-            clear_setid: false,
-        }),
+        (0..len, 1..9000u64).prop_map(|(offset, len)| build::punch(FILE, offset, len)),
         (0..2 * len).prop_map(|size| build::truncate(FILE, size)),
     ];
     prop_oneof![

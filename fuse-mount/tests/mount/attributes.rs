@@ -10,6 +10,11 @@ fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().mode() & 0o7777
 }
 
+fn append(path: &Path, data: &[u8]) {
+    let mut file = OpenOptions::new().append(true).open(path).unwrap();
+    file.write_all(data).unwrap();
+}
+
 /// Runs a shell command as the user `nobody`.
 fn as_nobody(script: &str, path: &Path) -> bool {
     let mut command = Command::new("setpriv");
@@ -51,12 +56,7 @@ fn set_id_bits_go_when_others_write_and_on_every_chown() {
     let arm = || fs::set_permissions(&path, Permissions::from_mode(0o6777)).unwrap();
     fs::write(&path, "x").unwrap();
     arm();
-    OpenOptions::new()
-        .append(true)
-        .open(&path)
-        .unwrap()
-        .write_all(b"root")
-        .unwrap();
+    append(&path, b"root");
     assert_eq!(mode(&path), 0o6777);
     assert!(as_nobody("echo more >> \"$0\"", &path));
     assert_eq!(mode(&path), 0o777);
@@ -121,12 +121,7 @@ fn writing_changes_the_times() {
     let path = fs.path("a");
     fs::write(&path, "x").unwrap();
     let before = fs::metadata(&path).unwrap();
-    OpenOptions::new()
-        .append(true)
-        .open(&path)
-        .unwrap()
-        .write_all(b"y")
-        .unwrap();
+    append(&path, b"y");
     let after = fs::metadata(&path).unwrap();
     assert!((after.mtime(), after.mtime_nsec()) > (before.mtime(), before.mtime_nsec()));
     assert!((after.ctime(), after.ctime_nsec()) > (before.ctime(), before.ctime_nsec()));

@@ -1,11 +1,11 @@
 //! Tests how files get their class, what each class waits for, and how recordings are sealed.
 
-use crate::fixture::{Fixture, errno, eventually};
+use crate::fixture::{Fixture, errno, eventually, map_shared};
 use holdfast_fuse_mount::{Backend as _, ClassRule, Options};
 use holdfast_replicator::write::request::{Failure, Wait};
 use holdfast_storage::meta::class::Class;
 use rustix::fs::{XattrFlags, fgetxattr, lgetxattr, listxattr, lremovexattr, lsetxattr};
-use rustix::mm::{MapFlags, MsyncFlags, ProtFlags, mmap, msync, munmap};
+use rustix::mm::{MsyncFlags, msync, munmap};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -22,13 +22,8 @@ fn class(path: &Path) -> String {
     get(path, "holdfast.class").unwrap()
 }
 
-fn set(path: &Path, class: &str) -> io::Result<()> {
-    Ok(lsetxattr(
-        path,
-        "holdfast.class",
-        class.as_bytes(),
-        XattrFlags::empty(),
-    )?)
+fn set(path: &Path, class: &str) -> rustix::io::Result<()> {
+    lsetxattr(path, "holdfast.class", class.as_bytes(), XattrFlags::empty())
 }
 
 fn seal(path: &Path) -> Option<String> {
@@ -117,7 +112,7 @@ fn a_class_that_there_is_not_and_a_seal_by_hand_are_refused() {
     assert_eq!(errno(set(&fs.path("a"), "quick")), libc::EINVAL);
     assert_eq!(errno(set(&fs.path("a"), "")), libc::EINVAL);
     let sealed = lsetxattr(fs.path("a"), "holdfast.seal", b"00", XattrFlags::empty());
-    assert_eq!(errno(sealed.map_err(io::Error::from)), libc::EPERM);
+    assert_eq!(errno(sealed), libc::EPERM);
     let mut names = [0; 100];
     assert_eq!(
         listxattr(fs.path("a"), &mut names).unwrap(),
@@ -236,19 +231,10 @@ fn what_a_mapping_writes_after_the_file_was_closed_is_sealed_at_its_end() {
     fs::write(&path, [0; 8192]).unwrap();
     assert_sealed(&path, &[0; 8192]);
     let file = OpenOptions::new().read(true).write(true).open(&path).unwrap();
-    // SAFETY: This is a new mapping of 8192 bytes of a file of that length. It is written within its bounds and
-    // unmapped once.
+    let map = map_shared(&file, 0, 8192);
+    drop(file);
+    // SAFETY: The mapping has 8192 bytes, as the file has. It is written within its bounds and unmapped once.
     unsafe {
-        let map = mmap(
-            std::ptr::null_mut(),
-            8192,
-            ProtFlags::READ | ProtFlags::WRITE,
-            MapFlags::SHARED,
-            &file,
-            0,
-        )
-        .unwrap();
-        drop(file);
         map.cast::<u8>().add(5000).write(7);
         // Write the page back first. `munmap` would do so while it holds this process's memory lock, and the FUSE
         // server in the same process may need that lock to allocate memory for its answer.

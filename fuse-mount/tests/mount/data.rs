@@ -1,13 +1,13 @@
-use crate::fixture::{Fixture, comes_true, errno, eventually};
+use crate::fixture::{Fixture, comes_true, errno, eventually, map_shared};
 use holdfast_fuse_mount::Backend as _;
 use holdfast_replicator::write::request::{Failure, Wait};
 use holdfast_storage::plan::op::Refusal;
 use holdfast_storage::types::Ino;
 use rustix::fs::{FallocateFlags, OFlags, SeekFrom, fallocate, fcntl_setfl, seek};
 use rustix::io::Errno;
-use rustix::mm::{MapFlags, MsyncFlags, ProtFlags, mmap, msync, munmap};
+use rustix::mm::{MsyncFlags, msync, munmap};
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::process::Command;
 use std::thread;
@@ -120,18 +120,9 @@ fn a_shared_mapping_is_written_back() {
         let path = fs.path("a");
         fs::write(&path, [0; 8192]).unwrap();
         let file = read_write_with(&path, flags);
-        // SAFETY: This is a new mapping of 8 KiB at an address that the kernel chooses. It is used within its bounds
-        // and unmapped below.
+        let at = map_shared(&file, 0, 8192);
+        // SAFETY: The mapping is used within its bounds and unmapped once.
         unsafe {
-            let at = mmap(
-                std::ptr::null_mut(),
-                8192,
-                ProtFlags::READ | ProtFlags::WRITE,
-                MapFlags::SHARED,
-                &file,
-                0,
-            );
-            let at = at.unwrap();
             at.cast::<u8>().add(5000).copy_from(b"mapped".as_ptr(), 6);
             msync(at, 8192, MsyncFlags::SYNC).unwrap();
             munmap(at, 8192).unwrap();
@@ -147,7 +138,7 @@ fn preallocating_punching_and_zeroing() {
     let path = fs.path("a");
     fs::write(&path, [9; 16384]).unwrap();
     let file = read_write(&path);
-    let call = |flags, offset, len| fallocate(&file, flags, offset, len).map_err(io::Error::from);
+    let call = |flags, offset, len| fallocate(&file, flags, offset, len);
     call(FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 4096, 4096).unwrap();
     call(FallocateFlags::ZERO_RANGE | FallocateFlags::KEEP_SIZE, 10_000, 100).unwrap();
     let all = fs::read(&path).unwrap();
@@ -166,7 +157,7 @@ fn holes_can_be_sought() {
     let file = read_write(&fs.path("a"));
     file.write_all_at(&[1; 4096], 8192).unwrap();
     file.set_len(65536).unwrap();
-    let seek = |to| seek(&file, to).map_err(io::Error::from);
+    let seek = |to| seek(&file, to);
     assert_eq!(seek(SeekFrom::Data(0)).unwrap(), 8192);
     assert_eq!(seek(SeekFrom::Hole(0)).unwrap(), 0);
     assert_eq!(seek(SeekFrom::Hole(8192)).unwrap(), 12288);
@@ -224,18 +215,7 @@ impl Page {
     }
 
     fn at(file: &File, offset: u64) -> Self {
-        // SAFETY: This is a new mapping at an address that the kernel chooses. It is used only through this value.
-        let at = unsafe {
-            mmap(
-                std::ptr::null_mut(),
-                4096,
-                ProtFlags::READ | ProtFlags::WRITE,
-                MapFlags::SHARED,
-                file,
-                offset,
-            )
-        };
-        Self(at.unwrap())
+        Self(map_shared(file, offset, 4096))
     }
 
     fn store(&self, byte: u8) {

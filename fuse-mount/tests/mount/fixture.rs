@@ -2,6 +2,9 @@
 
 use crate::memory::{Memory, now_ms};
 use holdfast_fuse_mount::{Mounted, Options, unseal};
+use rustix::mm::{MapFlags, ProtFlags, mmap};
+use std::ffi::c_void;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -15,8 +18,12 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) fn new() -> Self {
+        Self::with_deadline_ms(20_000)
+    }
+
+    pub(crate) fn with_deadline_ms(deadline_ms: u64) -> Self {
         Self::with(Options {
-            deadline: Duration::from_secs(20),
+            deadline: Duration::from_millis(deadline_ms),
             ..Options::default()
         })
     }
@@ -76,10 +83,17 @@ pub(crate) fn comes_true(mut holds: impl FnMut() -> bool) -> bool {
     true
 }
 
+/// Maps a range of a file, shared and writable. The caller unmaps it.
+pub(crate) fn map_shared(file: &File, offset: u64, len: usize) -> *mut c_void {
+    let access = ProtFlags::READ | ProtFlags::WRITE;
+    // SAFETY: This is a new mapping at an address that the kernel chooses.
+    unsafe { mmap(std::ptr::null_mut(), len, access, MapFlags::SHARED, file, offset) }.unwrap()
+}
+
 /// Returns the errno of a call that must have failed.
-pub(crate) fn errno<T>(result: std::io::Result<T>) -> i32 {
+pub(crate) fn errno<T>(result: Result<T, impl Into<std::io::Error>>) -> i32 {
     match result {
         Ok(_) => panic!("this must fail"),
-        Err(error) => error.raw_os_error().expect("an error of the kernel"),
+        Err(error) => error.into().raw_os_error().expect("an error of the kernel"),
     }
 }

@@ -4,11 +4,10 @@ use crate::skip::skip;
 use holdfast_fuse_mount::{Backend, MountError, Mounted, Options};
 use holdfast_replicator::write::request::Failure;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
 
 #[test]
 fn without_a_lease_nothing_is_answered_until_it_is_back() {
@@ -31,10 +30,7 @@ fn without_a_lease_nothing_is_answered_until_it_is_back() {
 
 #[test]
 fn every_request_ends_by_its_deadline() {
-    let fs = Fixture::with(Options {
-        deadline: Duration::from_millis(500),
-        ..Options::default()
-    });
+    let fs = Fixture::with_deadline_ms(500);
     let file = File::create(fs.path("a")).unwrap();
     fs.backend.suspend();
     let start = now_ms();
@@ -49,10 +45,7 @@ fn every_request_ends_by_its_deadline() {
 /// This test starts more readers than the mount has threads.
 #[test]
 fn a_disk_that_answers_no_reader_holds_up_neither_them_for_ever_nor_who_writes() {
-    let fs = Fixture::with(Options {
-        deadline: Duration::from_millis(1500),
-        ..Options::default()
-    });
+    let fs = Fixture::with_deadline_ms(1500);
     let mut open = File::create(fs.path("open")).unwrap();
     File::create(fs.path("cold")).unwrap().set_len(1 << 20).unwrap();
     let files: Vec<_> = (0..24).map(|_| File::open(fs.path("cold")).unwrap()).collect();
@@ -79,10 +72,7 @@ fn a_disk_that_answers_no_reader_holds_up_neither_them_for_ever_nor_who_writes()
 
 #[test]
 fn a_read_that_waits_for_repair_ends_by_its_deadline() {
-    let fs = Fixture::with(Options {
-        deadline: Duration::from_millis(500),
-        ..Options::default()
-    });
+    let fs = Fixture::with_deadline_ms(500);
     fs::write(fs.path("a"), "x").unwrap();
     let file = File::open(fs.path("a")).unwrap();
     fs::write("/proc/sys/vm/drop_caches", "1").unwrap();
@@ -154,15 +144,11 @@ fn orphans_of_an_earlier_mount_are_reaped() {
     drop(file);
     assert_eq!(backend.orphans().unwrap().len(), 1);
     let directory = directory();
-    let mounted = Mounted::active(
-        &directory.path().join("mnt"),
-        Arc::new(backend.clone()),
-        Options::default(),
-    )
-    .unwrap();
+    let point = directory.path().join("mnt");
+    let mounted = Mounted::active(&point, Arc::new(backend.clone()), Options::default()).unwrap();
     eventually("the orphan is reaped", || backend.orphans().unwrap().is_empty());
     mounted.end();
-    open_directory(&directory.path().join("mnt"));
+    open_directory(&point);
 }
 
 #[test]
@@ -210,15 +196,9 @@ fn a_bad_mount_point_is_refused_and_left_alone() {
 fn a_mount_that_a_dead_daemon_left_is_replaced() {
     let mut fs = Fixture::new();
     let mounted = fs.mounted.take().unwrap();
-    let number = mounted.connection().to_string();
+    let number = mounted.connection();
     // Abort the connection, as the kernel does when the last process that has the FUSE device open dies.
-    fs::write(
-        std::path::Path::new("/sys/fs/fuse/connections")
-            .join(number)
-            .join("abort"),
-        "1",
-    )
-    .unwrap();
+    fs::write(format!("/sys/fs/fuse/connections/{number}/abort"), "1").unwrap();
     eventually("the session ends", || !mounted.is_alive());
     std::mem::forget(mounted);
     assert_eq!(errno(fs::metadata(fs.path("."))), libc::ENOTCONN);
@@ -252,9 +232,7 @@ fn a_mount_takes_its_loop_device_with_it() {
 #[test]
 fn unmounting_from_outside_is_noticed() {
     let fs = Fixture::new();
-    rustix::mount::unmount(fs.path("."), rustix::mount::UnmountFlags::empty())
-        .map_err(io::Error::from)
-        .unwrap();
+    rustix::mount::unmount(fs.path("."), rustix::mount::UnmountFlags::empty()).unwrap();
     eventually("the mount is known to be gone", || {
         !fs.mounted.as_ref().unwrap().is_alive()
     });

@@ -1,5 +1,5 @@
 use crate::fixture::{Fixture, errno, eventually};
-use holdfast_fuse_mount::{Backend, Options};
+use holdfast_fuse_mount::Backend;
 use holdfast_replicator::write::request::Failure;
 use holdfast_storage::types::Ino;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, linkat, mknodat, renameat_with};
@@ -7,7 +7,6 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, symlink};
-use std::time::Duration;
 
 #[test]
 fn a_name_comes_and_goes() {
@@ -50,7 +49,7 @@ fn a_directory_counts_its_children() {
 fn rename_replaces_refuses_and_exchanges() {
     let fs = Fixture::new();
     let (a, b) = (fs.path("a"), fs.path("b"));
-    let rename = |flags| renameat_with(CWD, &a, CWD, &b, flags).map_err(std::io::Error::from);
+    let rename = |flags| renameat_with(CWD, &a, CWD, &b, flags);
     fs::write(&a, "a").unwrap();
     fs::write(&b, "b").unwrap();
     let before = fs::metadata(&a).unwrap();
@@ -157,10 +156,7 @@ fn a_removed_directory_is_reaped_when_nobody_stands_in_it() {
     fs::create_dir(fs.path("d")).unwrap();
     let open = File::open(fs.path("d")).unwrap();
     fs::remove_dir(fs.path("d")).unwrap();
-    assert_eq!(
-        errno(rustix::fs::mkdirat(&open, "x", Mode::RWXU).map_err(std::io::Error::from)),
-        libc::ENOENT
-    );
+    assert_eq!(errno(rustix::fs::mkdirat(&open, "x", Mode::RWXU)), libc::ENOENT);
     assert_eq!(fs.backend.inodes(), 2);
     drop(open);
     eventually("the directory is reaped", || fs.backend.inodes() == 1);
@@ -199,10 +195,7 @@ fn a_file_without_a_name_goes_with_its_descriptor_unless_it_gets_one() {
 
 #[test]
 fn what_a_removal_in_doubt_left_behind_is_found_and_what_is_open_of_it_stays() {
-    let fs = Fixture::with(Options {
-        deadline: Duration::from_millis(300),
-        ..Options::default()
-    });
+    let fs = Fixture::with_deadline_ms(300);
     for name in ["open", "closed", "from", "over"] {
         fs::write(fs.path(name), name).unwrap();
     }
@@ -223,10 +216,7 @@ fn what_a_removal_in_doubt_left_behind_is_found_and_what_is_open_of_it_stays() {
 
 #[test]
 fn a_reaping_that_failed_is_done_again() {
-    let fs = Fixture::with(Options {
-        deadline: Duration::from_millis(300),
-        ..Options::default()
-    });
+    let fs = Fixture::with_deadline_ms(300);
     fs::write(fs.path("a"), "").unwrap();
     let open = File::open(fs.path("a")).unwrap();
     fs::remove_file(fs.path("a")).unwrap();
@@ -238,9 +228,7 @@ fn a_reaping_that_failed_is_done_again() {
 #[test]
 fn the_umask_and_modes_of_new_files_are_as_asked() {
     let fs = Fixture::new();
-    let mask = fs::metadata("/proc/self")
-        .map(|_| rustix::process::umask(Mode::from_raw_mode(0o027)))
-        .unwrap();
+    let mask = rustix::process::umask(Mode::from_raw_mode(0o027));
     let file = OpenOptions::new()
         .write(true)
         .create_new(true)

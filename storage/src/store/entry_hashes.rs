@@ -10,7 +10,7 @@ use crate::log::{LogReader, effects};
 use crate::meta::{Change, Meta};
 use crate::types::LogIndex;
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -90,17 +90,13 @@ impl Pages {
 }
 
 impl EntryHashes {
-    fn pages(&self) -> MutexGuard<'_, Pages> {
-        self.0.lock()
-    }
-
     pub fn get(&self, index: LogIndex) -> ChainHash {
-        self.pages().get(index.0)
+        self.0.lock().get(index.0)
     }
 
     /// Adds the hash of a log entry, which replaces any entries from its index on.
     pub fn append(&self, index: LogIndex, data: &[u8]) {
-        let mut pages = self.pages();
+        let mut pages = self.0.lock();
         let hash = pages.get(index.0.saturating_sub(1)).then(data);
         pages.cut_at(index.0).push(hash);
     }
@@ -108,7 +104,7 @@ impl EntryHashes {
     /// Drops the pages that are no longer needed. It keeps the hashes from `log_start` on, and the oldest `count`
     /// hashes from `stored_by_peers` on.
     pub fn trim(&self, log_start: LogIndex, stored_by_peers: LogIndex, count: u64) {
-        let mut pages = self.pages();
+        let mut pages = self.0.lock();
         pages.drop_pages(0..log_start.min(stored_by_peers).0 / PAGE_ENTRIES);
         if let Some(&oldest) = pages.kept.keys().next() {
             pages.drop_pages(oldest + 1 + count.div_ceil(PAGE_ENTRIES)..log_start.0 / PAGE_ENTRIES);
@@ -124,7 +120,7 @@ impl EntryHashes {
     ) -> Result<(), StoreError> {
         self.load_stored(meta)?;
         let mut next = checkpoint.next();
-        self.pages().cut_at(next.0);
+        self.0.lock().cut_at(next.0);
         while next <= log.last_index() {
             let entries = log.read_outlines(next, log.last_index().next(), READ_BYTES)?;
             let Some(last) = entries.last() else { break };
@@ -145,17 +141,17 @@ impl EntryHashes {
             }
             true
         })?;
-        *self.pages() = pages;
+        *self.0.lock() = pages;
         Ok(())
     }
 
     /// Stores the hashes after `checkpoint` and up to `committed`. The caller must flush the metadata database.
     pub(crate) fn save(&self, meta: &impl Meta, checkpoint: LogIndex, committed: LogIndex) -> Result<(), StoreError> {
-        let dropped = std::mem::take(&mut self.pages().dropped);
+        let dropped = std::mem::take(&mut self.0.lock().dropped);
         let mut changes = Vec::from_iter(dropped.into_iter().map(|number| Change::Delete(key(number))));
         for number in checkpoint.next().0 / PAGE_ENTRIES..=committed.0 / PAGE_ENTRIES {
             // The lock is released after each page, because the node's event loop needs it for every new entry.
-            let page = self.pages().kept.get(&number).cloned();
+            let page = self.0.lock().kept.get(&number).cloned();
             let Some(page) = page else { continue };
             let hashes = page.iter().zip(number * PAGE_ENTRIES..=committed.0);
             let bytes = hashes.flat_map(|(hash, _)| hash.0.to_le_bytes());

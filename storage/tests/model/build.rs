@@ -1,7 +1,7 @@
 //! Builds the operations that many tests need, without their rarely used options.
 
 use bytes::Bytes;
-use holdfast_storage::plan::op::{Caller, Op, SetAttr};
+use holdfast_storage::plan::op::{Caller, Fallocate, Op, SetAttr};
 use holdfast_storage::types::Ino;
 
 pub const SUPERUSER: Caller = Caller {
@@ -37,4 +37,14 @@ pub fn truncate(ino: Ino, size: u64) -> Op {
         ..SetAttr::default()
     };
     Op::SetAttr { ino, set }
+}
+
+pub fn punch(ino: Ino, offset: u64, len: u64) -> Op {
+    Op::Fallocate {
+        ino,
+        offset,
+        len,
+        how: Fallocate::Punch,
+        clear_setid: false,
+    }
 }

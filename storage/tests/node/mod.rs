@@ -13,7 +13,7 @@ use holdfast_storage::disk::Disk;
 use holdfast_storage::error::{LogError, StoreError};
 use holdfast_storage::integrity::check::Part;
 use holdfast_storage::log::Thresholds;
-use holdfast_storage::log::effects::{Effect, Entry};
+use holdfast_storage::log::effects::{CheckPart, Effect, Entry};
 use holdfast_storage::log::{Geometry, HardState, Log, LogEntry};
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open::{self, Opened};
@@ -183,6 +183,22 @@ impl<D: Disk> Node<D> {
     pub fn apply_all(&mut self) {
         self.append().expect("appends");
         self.apply(usize::MAX).expect("applies");
+    }
+
+    /// Sequences a check of this part, applies the whole log and returns the answer.
+    pub fn check(&mut self, part: CheckPart) -> Part {
+        self.sequence(vec![Effect::Check { id: 5, part }]);
+        self.append().expect("appends");
+        self.apply(usize::MAX).expect("applies").pop().expect("an answer")
+    }
+
+    /// Returns the digest with which this replica answers a check.
+    pub fn digest(&mut self) -> Vec<u8> {
+        let part = CheckPart::Meta {
+            from: bytes::Bytes::new(),
+            limit: 0,
+        };
+        self.check(part).found.expect("answers").hash
     }
 
     pub fn checkpoint(&mut self) -> Result<(), StoreError> {
