@@ -45,8 +45,6 @@ pub enum ResyncError {
     /// The message of a peer, the transport, the log or the store. No decision depends on its text.
     #[error("{0}")]
     Reported(String),
-    #[error("it serves alone, which the release on the new node does not support. Upgrade the new node")]
-    OlderReceiver,
     #[error(
         "it lacks changes that this node has, and that may have been acknowledged. This node's data is not overwritten"
     )]

@@ -89,6 +89,7 @@ impl OfferWatch {
 pub fn begin_request(given_up: &GivenUp, has_begun: bool) -> BeginRequest {
     BeginRequest {
         begun: has_begun,
+        // A source of release 0.5.0 requires this.
         follows_survivor: true,
         store: given_up.store.clone(),
         log_term: given_up.last.0.0,

@@ -161,9 +161,6 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
         if self.store.meta.corruption().is_some() && !request.begun && request.log_end > 0 {
             return Err(ResyncError::CorruptSource);
         }
-        if self.view.survivor.is_some() && !request.follows_survivor {
-            return Err(ResyncError::OlderReceiver);
-        }
         let given_up = GivenUp {
             store: request.store.clone(),
             last: (Term(request.log_term), LogIndex(request.log_end)),
@@ -418,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_release_gives_up_is_not_known() {
+    fn only_a_receiver_with_the_recorded_store_is_covered() {
         let unleased = Unleased {
             is_out: false,
             leader_heard_ms: None,

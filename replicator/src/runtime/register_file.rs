@@ -20,8 +20,8 @@ struct Stored {
     orders: BTreeMap<String, StoredOrder>,
     #[serde(skip_serializing_if = "Option::is_none")]
     configuration: Option<StoredOrder>,
-    /// Older releases write neither this field nor the checksum. The checksum leaves the history out, so that a release
-    /// without this field can verify it.
+    /// A file of an early release has neither this field nor the checksum. The checksum leaves the history out, because
+    /// it is older than this field.
     #[serde(default)]
     history: u64,
     checksum: Option<String>,

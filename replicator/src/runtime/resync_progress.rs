@@ -45,7 +45,7 @@ pub struct Progress {
     pub keys_total: u64,
     /// The position in the key space, between 0 and `ALL`. It is unknown until the first piece has arrived.
     position: Option<u64>,
-    /// All inode numbers are below this. It is 0 if the source's release does not report it.
+    /// All inode numbers are below this. It is 0 if the source has not recorded that number.
     inodes: u64,
     /// The share of this pass that is done, from 0 to 1.
     share_done: f64,

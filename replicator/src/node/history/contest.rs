@@ -16,8 +16,8 @@
 //! 5. If neither has served, the quorum wins if its log contains the lone node's and more. Otherwise the lone node
 //!    wins.
 //!
-//! Rules 3 to 5 need the service records of both sides. `Recovered::judge_without_records` has the rules for older
-//! releases.
+//! Rules 3 to 5 need the service records of both sides. `Recovered::judge_without_records` has the rules for a
+//! store that an earlier release has recovered, and for a peer without a record.
 //!
 //! Rules 2 to 5 stop no node in favour of a side that does not serve. The decision then stays open. If the lone node
 //! has served for less than half the time since the confirmation, one peer's record is not enough to stop a side that
@@ -85,7 +85,7 @@ pub(super) struct Other<'a> {
     pub(super) id: u64,
     pub(super) history: u64,
     pub(super) store_state: &'a StoreState,
-    /// The peer's description of its store. An older release sends none.
+    /// The peer's description of its store. A refusal from a release before 0.5.0 has none.
     pub(super) summary: Option<&'a Summary>,
     /// True if the peer's side has replaced or removed this machine.
     pub(super) has_replaced_this_node: bool,
@@ -243,7 +243,7 @@ impl Recovered<'_> {
         last(&theirs) > last(self.committed) && theirs.contains(self.committed) != Containment::LacksSome
     }
 
-    /// Judges a quorum if a release without service records has recovered this node, or runs on the other side.
+    /// Judges a quorum if a release without service records has recovered this node, or the other side shows no record.
     ///
     /// The quorum that the recovery replaced wins if it has existed without a break since the lone node was its member,
     /// or knows the node by a later store. Any other quorum wins, unless the lone node serves and meets it in a break.
@@ -562,11 +562,7 @@ mod tests {
         assert_eq!(verdict(OLD, &quorum(5, false)), Verdict::Open, "it is electing");
         assert_eq!(verdict(OLD, &quorum(6, true)), Verdict::Supersede);
         assert_eq!(verdict(OLD, &quorum(0, false)), Verdict::Supersede);
-        assert_eq!(
-            verdict(OLD, &StoreState::default()),
-            Verdict::Supersede,
-            "an older release"
-        );
+        assert_eq!(verdict(OLD, &StoreState::default()), Verdict::Supersede, "no stage");
     }
 
     #[test]

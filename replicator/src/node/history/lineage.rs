@@ -101,9 +101,9 @@ pub struct Introduction {
     pub history: u64,
     /// A node with one of these histories must stand down.
     pub succeeds: Vec<u64>,
-    /// The sender's stage and service. An older release sends none, which gives the default.
+    /// The sender's stage and service.
     pub store_state: StoreState,
-    /// The sender's description of its store. An older release sends none.
+    /// The sender's description of its store. A refusal from a release before 0.5.0 has none.
     pub summary: Option<Summary>,
     /// The sender's side has replaced or removed the receiver's machine. Only a refusal says this.
     pub has_replaced_receiver: bool,
@@ -263,7 +263,7 @@ impl Lineage {
                 ..Report::default()
             }),
         };
-        // Nodes that have forked stay connected, because an older release learns of the fork only on the stream.
+        // Nodes that have forked stay connected, because they still exchange their states on the stream.
         let stages = [self.stage(), stage];
         let has_quorum_returned = stages.contains(&Stage::Alone) && stages.contains(&Stage::Quorum);
         let have_data = self.history() != 0 && theirs.history != 0;

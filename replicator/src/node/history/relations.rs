@@ -56,7 +56,7 @@ impl Relations {
         let mut record = self.of(theirs.id);
         if theirs.store != 0 && theirs.store != record.store {
             // The peer has a new store, so the old record ends. If no store was known, the record stays: a proof that
-            // an older release gave before it named its store still holds.
+            // the peer gave before it named its store still holds.
             if record.store != 0 {
                 record = PeerRecord::default();
                 self.heard.remove(&theirs.id);

@@ -122,7 +122,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     pub(in crate::node) fn check_peer_history(&mut self, from: NodeId, state: &NodeState) -> bool {
         let (lineage, own) = (&self.shared.lineage, self.own_store.history);
         let is_same = own != 0 && state.history == own;
-        // An older release reports no stage, but it elects another leader only after the quorum has returned.
+        // Whatever stage a peer reports, it elects another leader only after the quorum has returned.
         let has_quorum = state.stage() == Stage::Quorum || ![0, self.config.id.0].contains(&state.leader);
         // This node is alone, but the peer has seen the quorum return. This store is therefore a restored copy.
         if is_same && has_quorum && self.core.is_alone() && self.shared.is_recovering() {

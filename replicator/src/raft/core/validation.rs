@@ -45,7 +45,7 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns true if the message proves that the sender's log has forked from this one.
     ///
-    /// The fingerprints normally show that, but an older release sends none. A current leader has every committed
+    /// The fingerprints normally show that, but a message may have no hash. A current leader has every committed
     /// entry, so an append that gives one of them another term is proof too.
     pub(crate) fn proves_fork(&self, raft: &RaftMessage) -> bool {
         let log = &self.node.raft.raft_log;
