@@ -42,7 +42,7 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
         if let Some(by) = lineage.outlived() {
             found.push(Conflict::Obsolete(by.to_owned()));
         }
-        if self.view.alone && lineage.has_rival(now_ms) {
+        if self.view.alone && lineage.has_rival() {
             found.push(Conflict::Undecided);
         }
         let mut own_unshared = None;

@@ -20,13 +20,8 @@ pub enum ReplicaError {
          change this node's `replication_port` in every node's configuration"
     )]
     Taken(SocketAddr),
-    #[error("{what} {address}")]
-    Net {
-        what: &'static str,
-        address: String,
-        #[source]
-        source: io::Error,
-    },
+    #[error("listening for peers on {0}")]
+    Listen(SocketAddr, #[source] io::Error),
     #[error("reading the certificate files: {0}")]
     Tls(String),
     #[error(

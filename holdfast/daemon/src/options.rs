@@ -12,33 +12,15 @@ pub(crate) fn units_stop(config: &Config) -> std::time::Duration {
 }
 
 pub(crate) fn options(config: &Config) -> Options {
-    let timers = &config.timers;
     Options {
         store: config.store.path.clone(),
         beside: directory_of(config),
         log_bytes: config.store.log_bytes,
         floors: floors(config),
-        cluster_id: config.cluster.id.clone(),
-        node: config.cluster.nodes[config.this].name.clone(),
-        nodes: (1..)
-            .zip(&config.cluster.nodes)
-            .map(|(id, node)| (id, node.name.clone(), node.replication()))
-            .collect(),
-        removed: (1..)
-            .zip(&config.cluster.nodes)
-            .filter_map(|(id, node)| node.removed.then_some(id))
-            .collect(),
-        ca: config.tls.ca.clone(),
-        cert: config.tls.cert.clone(),
-        key: config.tls.key.clone(),
-        tick: timers.tick,
-        heartbeat_ticks: timers.heartbeat_ticks,
-        election_ticks: timers.election_ticks,
-        lease: timers.lease(),
-        grace: timers.grace,
-        hold: timers.hold,
-        unclean_wait: timers.unclean_wait,
-        disk_stall: timers.disk_stall,
+        cluster: config.cluster.clone(),
+        this: config.this,
+        tls: config.tls.clone(),
+        timers: config.timers.clone(),
         vip_wait: config
             .vip
             .as_ref()

@@ -391,12 +391,8 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
         let errors = self.errors(answers);
         if !errors.is_empty() {
             let subject = Subject::UnreadableKeys(from.clone(), errors);
-            self.emit(
-                subject,
-                compare::faults(answers, compared_fields),
-                Outcome::NotAttempted,
-            )
-            .await;
+            let split = compare::faults(answers, compared_fields);
+            self.emit(subject, split, Outcome::NotAttempted).await;
         }
     }
 

@@ -26,7 +26,7 @@ pub use damage::{Damage, UnverifiedRetry};
 pub use environment::{Environment, Heard, Write};
 pub use error::IntegrityError;
 pub use order::{BlockFix, KeyFix, RepairOrder, carry_out};
-pub use repair::{Repaired, examine, repair, request_examination, watch_unverified};
+pub use repair::{Repaired, examine, repair, watch_unverified};
 pub use trust::{Distrust, Finding, Trust};
 pub use unverified::verify_with_peers;
 pub use watch::{Comparison, DigestWatch, Divergence, compare_digests};

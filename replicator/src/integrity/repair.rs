@@ -169,7 +169,7 @@ pub async fn watch_unverified(env: &impl Environment, unverified: &Unverified) {
 }
 
 /// Asks the active node, which may be this one, to run [`examine`].
-pub async fn request_examination(
+async fn request_examination(
     env: &impl Environment,
     blocks: &[BlockId],
     divergent_too: bool,

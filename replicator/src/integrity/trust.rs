@@ -91,12 +91,6 @@ impl Trust {
         self.agreed = self.agreed.max(at);
     }
 
-    /// Returns true if all replicas were found equal after this index. If the index is the end of the log at this
-    /// node's start, the blocks that redo could not verify are thereby verified.
-    pub fn has_agreed_after(&self, index: LogIndex) -> bool {
-        self.agreed > index
-    }
-
     /// Merges what a peer with the same file system reports.
     pub fn merge(&mut self, peer: &Self) {
         self.divergent = self.divergent.max(peer.divergent);
@@ -150,19 +144,15 @@ impl Trust {
         }
         let disk = shared.store.data.disk();
         let unverified = &shared.store.unverified;
-        if !self.is_stored_as(saved) {
+        if (self.divergent, self.resynced) != (saved.divergent, saved.resynced) {
             self.save(disk, shared.lineage.history())?;
             *saved = *self;
         }
-        if self.has_agreed_after(shared.last_before) && shared.is_redone() && !unverified.is_empty() {
+        // An agreement after the end of the log at this node's start verifies the blocks that redo could not verify.
+        if self.agreed > shared.last_before && shared.is_redone() && !unverified.is_empty() {
             unverified.clear(disk)?;
         }
         Ok(())
-    }
-
-    /// True if `save` would write the same for both.
-    pub fn is_stored_as(&self, other: &Self) -> bool {
-        (self.divergent, self.resynced) == (other.divergent, other.resynced)
     }
 
     fn decode(text: &str) -> Option<(u64, Self)> {

@@ -96,7 +96,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
             applied: opened.checkpoint.0,
             checkpointed: opened.checkpoint.0,
             first: recovered.first.0,
-            candidate: true,
             alone: core.is_alone(),
             survivor,
             has_room: true,

@@ -26,44 +26,19 @@ pub enum Vote {
     Absent,
 }
 
-/// What the coordinator does after the votes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
-    /// Store the decision in the register, with [`decide`].
-    Decide,
-    Abort,
-}
-
-/// Counts the votes of all nodes.
-pub fn verdict(votes: &[Vote]) -> Verdict {
+/// Counts the votes of all nodes, and returns true if the coordinator may call [`decide`]. A coordinator that serves
+/// alone needs no peer.
+pub fn is_accepted(votes: &[Vote], is_alone: bool) -> bool {
     let accepting = votes.iter().filter(|vote| **vote == Vote::Accepts).count();
-    if accepting >= QUORUM && !votes.contains(&Vote::Refuses) {
-        Verdict::Decide
-    } else {
-        Verdict::Abort
-    }
-}
-
-/// Like `verdict`, for a coordinator that serves alone and so needs no peer.
-pub fn verdict_alone(votes: &[Vote]) -> Verdict {
-    if votes.contains(&Vote::Accepts) && !votes.contains(&Vote::Refuses) {
-        Verdict::Decide
-    } else {
-        Verdict::Abort
-    }
+    let needed = if is_alone { 1 } else { QUORUM };
+    accepting >= needed && !votes.contains(&Vote::Refuses)
 }
 
 /// Stores a decision on a quorum. Its value in the register is the id on the first line, followed by the text.
 pub async fn decide(node: &impl Environment, decision: &Decision) -> Result<(), WriteError> {
     let reserved = reserve(node).await?;
-    store(
-        node,
-        Some(Order {
-            value: format!("{}\n{}", decision.id, decision.text),
-            ..reserved
-        }),
-    )
-    .await
+    let value = format!("{}\n{}", decision.id, decision.text);
+    store(node, Some(Order { value, ..reserved })).await
 }
 
 async fn store(node: &impl Environment, configuration: Option<Order>) -> Result<(), WriteError> {
@@ -71,10 +46,8 @@ async fn store(node: &impl Environment, configuration: Option<Order>) -> Result<
         configuration,
         ..Orders::default()
     };
-    exchange(node, &change, QUORUM)
-        .await
-        .map(drop)
-        .map_err(WriteError::Unconfirmed)
+    exchange(node, &change, QUORUM).await.map_err(WriteError::Unconfirmed)?;
+    Ok(())
 }
 
 fn decision(copy: &Orders) -> Option<Decision> {
@@ -126,9 +99,9 @@ mod tests {
 
     #[test]
     fn one_node_may_be_absent_but_none_may_refuse() {
-        assert_eq!(verdict(&[Accepts, Accepts, Absent]), Verdict::Decide);
+        assert!(is_accepted(&[Accepts, Accepts, Absent], false));
         for votes in [[Accepts, Accepts, Refuses], [Accepts, Absent, Absent]] {
-            assert_eq!(verdict(&votes), Verdict::Abort, "{votes:?}");
+            assert!(!is_accepted(&votes, false), "{votes:?}");
         }
     }
 }

@@ -118,16 +118,13 @@ mod tests {
 
     fn store(copy: &mut Orders, records: Vec<Record>) {
         for (key, value) in records {
-            let (on, revision) = (true, 1);
-            copy.by_key.insert(
-                key,
-                Order {
-                    revision,
-                    on,
-                    value,
-                    ..Order::default()
-                },
-            );
+            let order = Order {
+                revision: 1,
+                on: true,
+                value,
+                ..Order::default()
+            };
+            copy.by_key.insert(key, order);
         }
     }
 

@@ -25,6 +25,7 @@ use crate::node::AgentFacts;
 use crate::node::lineage::Lineage;
 use futures::FutureExt as _;
 use futures::future::select_all;
+use holdfast_health::placement;
 use holdfast_health::status::{Key, Record, orders};
 use holdfast_proto::control::{AgentReport, LeaseFacts, NodeStatus, Order, Orders};
 use std::sync::Arc;
@@ -193,12 +194,8 @@ pub fn stop_without_quorum(node: &impl Environment) -> Orders {
     let copy = node.copy();
     // This revision is higher than that of every order that this node knows, and lower than the next one that a quorum
     // reserves.
-    let stop = order(
-        node,
-        highest_revision(&copy).saturating_add(1),
-        true,
-        Key::Stop.revision(&copy).to_string(),
-    );
+    let next = highest_revision(&copy).saturating_add(1);
+    let stop = order(node, next, true, Key::Stop.revision(&copy).to_string());
     let change = single(&Key::LocalStop(&node.own_name()).to_string(), stop);
     node.merge(&change);
     change
@@ -208,26 +205,17 @@ pub fn stop_without_quorum(node: &impl Environment) -> Orders {
 /// through the log, without any message of the register, and must then stop obeying the orders of another history.
 pub fn follow_view(node: &impl Environment, does_peer_lead: bool) {
     history::settle(node);
-    if does_peer_lead {
-        end_local_stop(node);
-    }
-}
-
-/// Ends the effect of [`stop_without_quorum`]. Call this when another node leads, or a later failover would find the
-/// PBX stopped.
-pub fn end_local_stop(node: &impl Environment) {
+    // End the effect of `stop_without_quorum` when another node leads, or a later failover would find the PBX stopped.
     let name = node.own_name();
-    if Key::LocalStop(&name).in_force(&node.copy()).is_some() {
+    if does_peer_lead && Key::LocalStop(&name).in_force(&node.copy()).is_some() {
         record(node, &Key::LocalStop(&name).to_string(), false, String::new());
     }
 }
 
 /// Changes a key in this node's copy, and returns the change. It spreads with the status, or at once by [`write()`].
 pub fn record(node: &impl Environment, key: &str, on: bool, value: String) -> Orders {
-    let change = single(
-        key,
-        order(node, revision(&node.copy(), key).saturating_add(1), on, value),
-    );
+    let next = revision(&node.copy(), key).saturating_add(1);
+    let change = single(key, order(node, next, on, value));
     node.merge(&change);
     change
 }
@@ -339,9 +327,9 @@ pub fn hear(node: &impl Environment, status: &NodeStatus) -> bool {
 /// Adds the orders to the facts that are sent to vip-agent. `facts.node` must name this node.
 /// `is_restoring` is the one order that the register does not have.
 pub fn with_orders(mut facts: LeaseFacts, copy: &Orders, is_restoring: bool) -> LeaseFacts {
-    let others = holdfast_health::placement::Orders {
+    let others = placement::Orders {
         is_restoring,
-        ..holdfast_health::placement::Orders::default()
+        ..placement::Orders::default()
     };
     let intent = placement_orders(copy, &facts.node, others).intent();
     facts.pbx_stopped = intent.forbids_starts();
@@ -377,13 +365,9 @@ pub fn with_placement_orders(mut facts: AgentFacts, copy: &Orders, node: &str) -
     facts
 }
 
-fn placement_orders(
-    copy: &Orders,
-    node: &str,
-    others: holdfast_health::placement::Orders,
-) -> holdfast_health::placement::Orders {
+fn placement_orders(copy: &Orders, node: &str, others: placement::Orders) -> placement::Orders {
     let given = |key: Key<'_>| key.in_force(copy).map(|order| order.revision);
-    holdfast_health::placement::Orders {
+    placement::Orders {
         drain: given(Key::Drain(node)),
         stop: orders::stop_on(copy, node).map(|order| order.revision),
         maintenance: given(Key::Maintenance),

@@ -108,18 +108,13 @@ mod tests {
             ..Begun::default()
         };
         let (covers, later, forked) = ([span(2, 40, 90)], [span(3, 60, 90)], [span(3, 50, 90)]);
-        assert_eq!(
-            check(7, &own, &from(&later, true), Relation::Forked),
-            Err(ResyncError::SourceLacksEntries)
-        );
+        let lacks_entries = Err(ResyncError::SourceLacksEntries);
+        assert_eq!(check(7, &own, &from(&later, true), Relation::Forked), lacks_entries);
         let check = |history, own: &Ancestry, begun: &Begun| check(history, own, begun, Relation::Unknown);
         assert_eq!(check(7, &own, &from(&covers, false)), Ok(()));
         assert_eq!(check(7, &own, &from(&later, true)), Ok(()));
         assert_eq!(check(0, &Ancestry::default(), &from(&later, false)), Ok(()));
         assert_eq!(check(7, &own, &from(&later, false)), Err(ResyncError::UnknownAncestry));
-        assert_eq!(
-            check(7, &own, &from(&forked, true)),
-            Err(ResyncError::SourceLacksEntries)
-        );
+        assert_eq!(check(7, &own, &from(&forked, true)), lacks_entries);
     }
 }

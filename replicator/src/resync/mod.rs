@@ -31,8 +31,8 @@ pub use answers::{BlockAnswers, BlockStep, Pace, PieceAnswers, begun, ended, key
 pub use begin::begin_receiving;
 pub use error::{Failure, ResyncError};
 pub use finish::finish;
-pub use offer::{OfferWatch, accepts, agrees, begin_request, is_offer, offer_request};
+pub use offer::{OfferWatch, agrees, begin_request, is_offer, offer_request};
 pub use receiver::{Action, Event, Missing, Progress, Receiver};
 pub use repair::RepairWatch;
 pub use room::{OldState, Room, size_of_source};
-pub use source::{COMMITTED_WITHIN, EndStep, Ending, Session, Source, Unleased, given_up};
+pub use source::{COMMITTED_WITHIN, EndStep, Ending, Session, Source, Unleased};

@@ -118,16 +118,12 @@ pub fn agrees<D: Disk, M: Meta>(own: &Source<'_, D, M>, offer: &NodeStatus, begu
         Some(_) => own.lineage.history(),
         None => history(&own.store.meta).map_err(|error| ResyncError::Reported(chain(&error)))?,
     };
-    accepts(history, begun)?;
+    if !may_copy_over(history, begun.history) {
+        return Err(ResyncError::OtherHistory);
+    }
     let committed = own.ancestry()?;
     let relation = own.lineage.relation(offer.id);
     ancestry::check(history, &committed, begun, relation)?;
     let logged = own.fingerprints(committed.with_log(own.log)?);
     ancestry::check_log(history, &logged, begun).inspect_err(|_| own.lineage.prove_fork(offer.id, None))
-}
-
-/// Checks that a replica with this history is empty, or has the same file system as the source.
-pub fn accepts(history: u64, begun: &Begun) -> Result<(), ResyncError> {
-    let is_same = may_copy_over(history, begun.history);
-    is_same.then_some(()).ok_or(ResyncError::OtherHistory)
 }

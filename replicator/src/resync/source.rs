@@ -34,15 +34,6 @@ use std::time::Duration;
 /// The entry that ends a resync must be committed within this time, or the pass is repeated.
 pub const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Describes the store that a resync would replace. `last` is the end of its log. If that entry is not on disk yet, it
-/// counts as having `term`, the latest possible.
-pub fn given_up<D: Disk>(store: &str, log: &LogReader<D>, last: LogIndex, term: Term) -> GivenUp {
-    GivenUp {
-        store: store.to_owned(),
-        last: (log.term(last).unwrap_or(term), last),
-    }
-}
-
 /// Returns true if a node that is not active may replace the receiver's store, as any Raft node may send a snapshot.
 ///
 /// `checkpoint` is the last entry of that snapshot, and is committed. The receiver's log must be no more up to date
@@ -112,9 +103,14 @@ impl<D: Disk, M: Meta> Shared<D, M> {
         }
     }
 
-    /// Returns what this replica would give up for a resync.
+    /// Describes the store that a resync of this replica would replace. If the last entry is not on disk yet, it counts
+    /// as having the current term, the latest possible.
     pub fn given_up(&self, view: &View) -> GivenUp {
-        given_up(&self.store_id, &self.log, LogIndex(view.sequenced), Term(view.term))
+        let last = LogIndex(view.sequenced);
+        GivenUp {
+            store: self.store_id.clone(),
+            last: (self.log.term(last).unwrap_or(Term(view.term)), last),
+        }
     }
 }
 

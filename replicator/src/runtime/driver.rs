@@ -83,12 +83,8 @@ pub(super) fn spawn(
     let run = move || async move {
         super::resident::lock_stack();
         let (to_node, peer_events) = mpsc::channel(PEER_EVENTS_MAX);
-        let connect = |peer: &net::Remote| Outgoing::start(peer.clone(), local.clone(), to_node.clone());
-        let links: BTreeMap<_, _> = local
-            .peers
-            .iter()
-            .map(|peer| (NodeId(peer.id), connect(peer)))
-            .collect();
+        let connect = |peer: &u64| (NodeId(*peer), Outgoing::start(*peer, local.clone(), to_node.clone()));
+        let links: BTreeMap<_, _> = local.peers.keys().map(connect).collect();
         let called = links.iter().map(|(id, link)| (id.0, link.called.clone())).collect();
         tokio::task::spawn_local(net::listen(listener, local, called, to_node));
         let driver = Driver {

@@ -100,6 +100,13 @@ impl Handle {
         let _ = self.control.send(Control::Command(command));
     }
 
+    /// Sends a command and waits for its reply. Returns `None` if the node drops the command.
+    async fn ask<T: Send + 'static>(&self, command: impl FnOnce(ReplyTo<T>) -> Command) -> Option<T> {
+        let (done, reply) = channel::one();
+        self.send(command(done));
+        reply.await.ok()
+    }
+
     /// Returns the counter of closed files that wait to be sealed.
     pub fn unsealed(&self) -> &Arc<AtomicUsize> {
         &self.shared.gate.unsealed
@@ -282,9 +289,8 @@ impl Handle {
     /// Gives the active role to the named standby, or to the one that `holdfast_health::placement::place` prefers, and
     /// returns the new active node's name. With `is_forced`, that standby may have a worse grade than this node.
     pub async fn switch_over(&self, to: Option<String>, is_forced: bool) -> Result<String, SwitchoverError> {
-        let (done, outcome) = channel::one();
-        self.send(Command::Switchover { to, is_forced, done });
-        outcome.await.unwrap_or(Err(SwitchoverError::Stopping))
+        let outcome = self.ask(|done| Command::Switchover { to, is_forced, done }).await;
+        outcome.unwrap_or(Err(SwitchoverError::Stopping))
     }
 
     /// Passes on the report of a peer's vip-agent that its daemon has exited.
@@ -295,16 +301,14 @@ impl Handle {
     /// Starts a failover drill, which isolates this active node until another one is elected. Returns the longest time
     /// that this can take, in milliseconds.
     pub async fn drill(&self, dry_run: bool) -> Result<u64, DrillError> {
-        let (done, outcome) = channel::one();
-        self.send(Command::Drill { dry_run, done });
-        outcome.await.unwrap_or(Err(DrillError::Stopping))
+        let outcome = self.ask(|done| Command::Drill { dry_run, done }).await;
+        outcome.unwrap_or(Err(DrillError::Stopping))
     }
 
     /// Lets the empty nodes create a file system. With `dry_run`, it only checks that they could.
     pub async fn confirm_bootstrap(&self, dry_run: bool) -> Result<(), BootstrapError> {
-        let (done, outcome) = channel::one();
-        self.send(Command::ConfirmBootstrap { dry_run, done });
-        outcome.await.unwrap_or(Err(BootstrapError::Stopping))
+        let outcome = self.ask(|done| Command::ConfirmBootstrap { dry_run, done }).await;
+        outcome.unwrap_or(Err(BootstrapError::Stopping))
     }
 
     /// Sequences a check of one part and returns its index. The result of each replica arrives on the channel.
@@ -313,31 +317,23 @@ impl Handle {
         part: CheckPart,
     ) -> Result<(LogIndex, mpsc::UnboundedReceiver<(NodeId, Part)>), CheckError> {
         let (results, receiver) = channel::many();
-        Ok((self.sequence_check(part, results).await?, receiver))
-    }
-
-    pub(crate) async fn sequence_check(
-        &self,
-        part: CheckPart,
-        results: ReplyTo<(NodeId, Part)>,
-    ) -> Result<LogIndex, CheckError> {
-        let (sequenced, index) = channel::one();
-        self.send(Command::Check {
+        let command = |sequenced| Command::Check {
             part,
             results,
             sequenced,
-        });
-        index.await.unwrap_or(Err(CheckError::Stopping))
+        };
+        let index = self.ask(command).await.unwrap_or(Err(CheckError::Stopping))?;
+        Ok((index, receiver))
     }
 
     /// Runs work on the apply thread between two batches, and returns its result. Returns `None` if the work was
     /// dropped, because applying has stopped.
     async fn repair<T: Send + 'static>(&self, work: impl FnOnce(ReplyTo<T>) -> RepairWork) -> Option<T> {
-        let (done, outcome) = channel::one();
-        let work = work(done);
-        let ordered_in = None;
-        self.send(Command::Repair { work, ordered_in });
-        outcome.await.ok()
+        let command = |done| Command::Repair {
+            work: work(done),
+            ordered_in: None,
+        };
+        self.ask(command).await
     }
 
     /// Compares blocks on the disk with their checksums. Returns `None` if applying has stopped.
@@ -347,9 +343,7 @@ impl Handle {
 
     /// Repairs blocks or keys. Returns `None` if applying has stopped or the node refuses the write.
     pub async fn write_repair(&self, write: Write) -> Option<Vec<RepairOutcome>> {
-        let (done, outcome) = channel::one();
-        self.send(write.into_command(done));
-        outcome.await.ok()
+        self.ask(|done| write.into_command(done)).await
     }
 
     /// Calls `Applier::correct_digest`. Returns `None` if applying has stopped.
@@ -376,9 +370,9 @@ impl Handle {
         let Some(repairer) = self.repairer.get() else {
             return Err(corrupt);
         };
-        repairer.try_send(corrupt).map_err(|full| match full {
-            mpsc::error::TrySendError::Full(corrupt) | mpsc::error::TrySendError::Closed(corrupt) => corrupt,
-        })
+        repairer
+            .try_send(corrupt)
+            .map_err(mpsc::error::TrySendError::into_inner)
     }
 
     /// Stops the loop, which syncs everything that was submitted.

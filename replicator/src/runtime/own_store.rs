@@ -19,22 +19,27 @@ use rand::RngExt as _;
 use std::io::ErrorKind;
 use std::path::Path;
 
-pub(crate) fn open_disk(options: &Options) -> Result<RealDisk, ReplicaError> {
-    let path = options.store.display().to_string();
-    let wrap = |what: &'static str| {
-        let path = path.clone();
-        move |source| StoreError::Disk { what, path, source }
-    };
-    std::fs::create_dir_all(&options.store).map_err(wrap("creating the store directory"))?;
-    Ok(RealDisk::open(&options.store).map_err(wrap("opening the store directory"))?)
+/// Returns the error with which a directory is refused as this node's store.
+pub(super) fn refusal(path: &Path, why: &str) -> StoreError {
+    StoreError::Identity {
+        path: path.display().to_string(),
+        why: why.to_owned(),
+    }
+}
+
+fn disk_error(what: &'static str, path: &Path, source: std::io::Error) -> StoreError {
+    let path = path.display().to_string();
+    StoreError::Disk { what, path, source }
+}
+
+pub(crate) fn open_disk(options: &Options) -> Result<RealDisk, StoreError> {
+    let store = &options.store;
+    std::fs::create_dir_all(store).map_err(|error| disk_error("creating the store directory", store, error))?;
+    RealDisk::open(store).map_err(|error| disk_error("opening the store directory", store, error))
 }
 
 pub(crate) fn store_ids(options: &Options) -> Result<StoreIds, StoreError> {
-    StoreIds::load(&options.store).map_err(|source| StoreError::Disk {
-        what: "reading",
-        path: "peers".into(),
-        source,
-    })
+    StoreIds::load(&options.store).map_err(|error| disk_error("reading", Path::new("peers"), error))
 }
 
 /// Opens the store. It formats an empty directory, and refuses a store of another node or cluster.
@@ -52,8 +57,8 @@ pub(crate) fn open(options: &Options) -> Result<Opened<RealDisk, Rocks>, Replica
             // The metadata is created before the identity, so that a store with an identity always has metadata.
             drop(Rocks::create(&options.store.join("meta"))?);
             let identity = Identity {
-                cluster: options.cluster_id.clone(),
-                node: options.node.clone(),
+                cluster: options.cluster.id.clone(),
+                node: options.own().name.clone(),
                 store: rand::rng().random(),
                 joined: LogIndex::ZERO,
             };
@@ -67,7 +72,7 @@ pub(crate) fn open(options: &Options) -> Result<Opened<RealDisk, Rocks>, Replica
         }
     };
     // Check whose store this is before its metadata and its log are opened.
-    identity.must_be(&options.cluster_id, &options.node)?;
+    identity.must_be(&options.cluster.id, &options.own().name)?;
     volume::remember(&options.store, &options.beside);
     let meta = options.store.join("meta");
     if !meta.exists() {
@@ -98,32 +103,20 @@ fn refuse_without_room(disk: &RealDisk, options: &Options) -> Result<(), Replica
         options.log_bytes >> 20,
         needed >> 20
     );
-    Err(StoreError::Identity {
-        path: options.store.display().to_string(),
-        why,
-    }
-    .into())
+    Err(refusal(&options.store, &why).into())
 }
 
 /// Refuses a directory with foreign files, which was probably named by mistake. Files from an interrupted format are
 /// allowed and are created again.
 fn refuse_foreign_files(store: &Path) -> Result<(), ReplicaError> {
-    let entries = std::fs::read_dir(store).map_err(|source| StoreError::Disk {
-        what: "listing",
-        path: store.display().to_string(),
-        source,
-    })?;
+    let entries = std::fs::read_dir(store).map_err(|error| disk_error("listing", store, error))?;
     for entry in entries.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         if !storage::UNFORMATTED_ENTRIES.contains(&name.as_str()) {
             let why = format!(
                 "the directory contains {name} and is not a Holdfast store; `store.path` must name an empty directory or a store"
             );
-            return Err(StoreError::Identity {
-                path: store.display().to_string(),
-                why,
-            }
-            .into());
+            return Err(refusal(store, &why).into());
         }
     }
     Ok(())
@@ -143,36 +136,23 @@ fn refuse_remains(disk: &RealDisk, store: &Path) -> Result<(), ReplicaError> {
     if !was_used {
         return Ok(());
     }
-    Err(StoreError::Identity {
-        path: store.display().to_string(),
-        why: "the store has lost its identity file. If you were deleting the store, delete the rest of it. Otherwise \
-              the disk is faulty: keep the files and see operations.md#resync-a-node"
-            .into(),
-    }
-    .into())
+    let why = "the store has lost its identity file. If you were deleting the store, delete the rest of it. Otherwise \
+               the disk is faulty: keep the files and see operations.md#resync-a-node";
+    Err(refusal(store, why).into())
 }
 
 /// Locks the store, because two daemons would destroy it, and checks that this process's limits suffice for it.
 pub(crate) fn lock(options: &Options) -> Result<StoreLock, ReplicaError> {
     let store = &options.store;
-    let path = store.join("lock").display().to_string();
+    let path = store.join("lock");
     let locked = std::fs::create_dir_all(store).and_then(|()| StoreLock::acquire(store));
     let lock = locked.map_err(|source| match source.kind() {
-        ErrorKind::WouldBlock => StoreError::Identity {
-            path,
-            why: "another holdfast process has this store open; stop it first".into(),
-        },
-        _ => StoreError::Disk {
-            what: "locking",
-            path,
-            source,
-        },
+        ErrorKind::WouldBlock => refusal(&path, "another holdfast process has this store open; stop it first"),
+        _ => disk_error("locking", &path, source),
     })?;
     // A log that was enlarged has more segments than a new one of its size.
     let existing = std::fs::read_dir(store.join("log")).map_or(0, |files| files.count() as u64);
-    refuse_limits(
-        store,
-        existing.max(Geometry::of_total(options.log_bytes).segments.into()),
-    )?;
+    let segments = existing.max(Geometry::of_total(options.log_bytes).segments.into());
+    refuse_limits(store, segments)?;
     Ok(lock)
 }

@@ -82,20 +82,12 @@ pub fn retired_keys(store: &Path) -> keys::FormerKeys {
 
 /// Replaces the file atomically and durably. Only root may read it, because the configuration may hold secrets.
 pub fn write(store: &Path, orders: &Orders) -> io::Result<()> {
-    let Orders {
-        by_key,
-        configuration,
-        history,
-        ..
-    } = orders.clone();
+    let stored_order = |(key, order): (&String, &Order)| (key.clone(), StoredOrder(order.clone()));
     let mut stored = Stored {
         version: VERSION,
-        orders: by_key
-            .into_iter()
-            .map(|(key, order)| (key, StoredOrder(order)))
-            .collect(),
-        configuration: configuration.map(StoredOrder),
-        history,
+        orders: orders.by_key.iter().map(stored_order).collect(),
+        configuration: orders.configuration.clone().map(StoredOrder),
+        history: orders.history,
         checksum: None,
     };
     stored.checksum = Some(stored.checksum()?);

@@ -3,7 +3,6 @@
 use crate::NodeId;
 use crate::error::ReplicaError;
 use crate::node::lineage_files::{never_rejoins, recorded_history};
-use crate::node::view::View;
 use crate::resync::begin::begin_receiving;
 use crate::resync::{
     Basis, COMMITTED_WITHIN, EndStep, Ending, OldState, ResyncError, Room, Session, Source, end_mark, finish,
@@ -14,7 +13,6 @@ use crate::runtime::start::Options;
 use holdfast_storage::disk::Disk as _;
 use holdfast_storage::disk::lock::StoreLock;
 use holdfast_storage::disk::real::RealDisk;
-use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::open::recover::was_begun;
 use holdfast_storage::resync::{GivenUp, Joint, Target, is_copying};
@@ -34,13 +32,9 @@ impl Handle {
         self.shared.given_up(&self.view.latest())
     }
 
-    fn source<'a>(&'a self, view: &'a View) -> Source<'a, RealDisk, Rocks> {
-        self.shared.as_source(view, boottime_ms())
-    }
-
     /// Calls `decide` with this replica as it is now.
     pub fn as_source<T>(&self, decide: impl FnOnce(&Source<'_, RealDisk, Rocks>) -> T) -> T {
-        decide(&self.source(&self.view.latest()))
+        decide(&self.shared.as_source(&self.view.latest(), boottime_ms()))
     }
 
     /// Keeps the log a while longer for a receiver. Call it at each of that receiver's requests.
@@ -54,7 +48,7 @@ impl Handle {
         let mut ending = Ending::new(own, session);
         let mut watch = self.view.clone();
         loop {
-            let step = ending.step(&self.source(&watch.take()))?;
+            let step = ending.step(&self.shared.as_source(&watch.take(), boottime_ms()))?;
             match step {
                 EndStep::Done(joint) => return Ok(joint),
                 EndStep::Mark => {
@@ -99,7 +93,7 @@ impl Receiver {
         Rocks::corruption_in(&options.store.join("meta"))?;
         let disk = own_store::open_disk(options).ok()?;
         let identity = Identity::read(&disk).ok()??;
-        identity.must_be(&options.cluster_id, &options.node).ok()?;
+        identity.must_be(&options.cluster.id, &options.own().name).ok()?;
         let needs_operator = never_rejoins(&disk, &identity).ok()? || was_begun(&disk).ok()?;
         recorded_history(&disk)
             .ok()
@@ -128,23 +122,15 @@ impl Receiver {
     ) -> Result<Self, ReplicaError> {
         let lock = own_store::lock(options)?;
         let disk = own_store::open_disk(options)?;
-        let identity = Identity::read(&disk)?.ok_or_else(|| StoreError::Identity {
-            path: options.store.display().to_string(),
-            why: "it is not formatted".into(),
-        })?;
-        identity.must_be(&options.cluster_id, &options.node)?;
+        let identity =
+            Identity::read(&disk)?.ok_or_else(|| own_store::refusal(&options.store, "it is not formatted"))?;
+        identity.must_be(&options.cluster.id, &options.own().name)?;
         let meta = Rocks::create_for_resync(&options.store.join("meta"))?;
         let store = (disk.clone(), meta);
-        let own = options.own().0;
+        let own = options.id();
+        let reserve = (old_state == OldState::Keep).then_some(options.log_bytes);
         Ok(Self {
-            target: begin_receiving(
-                store,
-                &identity,
-                own,
-                (old_state == OldState::Keep).then_some(options.log_bytes),
-                has_valid_checksums,
-                report_progress,
-            )?,
+            target: begin_receiving(store, &identity, own, reserve, has_valid_checksums, report_progress)?,
             disk,
             identity,
             options: options.clone(),

@@ -8,7 +8,7 @@ use holdfast_health::status::words;
 use holdfast_proto::control::CopyProgress;
 use holdfast_storage::store::KeptRecord;
 use holdfast_system::clock::{boottime_ms, unix_ms};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::{Meta, key};
@@ -92,17 +92,13 @@ impl Default for Shown {
 }
 
 impl Shown {
-    fn inner(&self) -> MutexGuard<'_, Progress> {
-        self.0.lock()
-    }
-
     pub fn get(&self) -> Progress {
-        self.inner().clone()
+        self.0.lock().clone()
     }
 
     /// Records progress, which also shows that the resync is no longer blocked.
     pub fn update(&self, change: impl FnOnce(&mut Progress)) {
-        let mut inner = self.inner();
+        let mut inner = self.0.lock();
         change(&mut inner);
         inner.trouble = None;
         inner.record_progress(boottime_ms());
@@ -111,7 +107,7 @@ impl Shown {
     /// Records that a source has agreed to a pass. That does not show that data will arrive, so a blocked resync stays
     /// blocked. The pass is counted only if the resync is not blocked.
     pub fn begins(&self, source: &str, keys: u64, inodes: u64) {
-        let mut inner = self.inner();
+        let mut inner = self.0.lock();
         let now_ms = boottime_ms();
         source.clone_into(&mut inner.source);
         inner.keys = 0;
@@ -129,18 +125,18 @@ impl Shown {
 
     /// Records that this node could not mount on its mount point.
     pub fn unmounted(&self) {
-        self.inner().unmounted = true;
+        self.0.lock().unmounted = true;
     }
 
     /// Records why the resync is blocked.
     pub fn trouble(&self, why: String) {
-        self.inner().trouble = Some(why);
+        self.0.lock().trouble = Some(why);
     }
 }
 
 /// Updates what status says about the state from before the resync. Call it after each step, which may drop that state.
 pub fn show_kept_state<D: Disk, M: Meta>(shown: &Shown, target: &Target<D, M>) {
-    shown.inner().fallback = match target.kept_record() {
+    shown.0.lock().fallback = match target.kept_record() {
         Some(KeptRecord { changed_unix_s, .. }) => Fallback::Kept { changed_unix_s },
         None if matches!(target.history(), Ok(0)) => Fallback::NotApplicable,
         None => Fallback::Nothing,
@@ -264,39 +260,38 @@ impl Progress {
         let now_ms = boottime_ms();
         let stalled_ms = now_ms.saturating_sub(self.progressed_ms);
         let advice = "The resync continues automatically, even after an interruption. Keep both other nodes running until this node has caught up.";
-        let (what, serious) = match (&self.trouble, self.preparing) {
-            (Some(why), _) => (
-                format!("the resync has been blocked for {}: {why}", words::seconds(stalled_ms)),
-                true,
-            ),
+        let stalled = words::seconds(stalled_ms);
+        let is_stalled = stalled_ms >= STALLED_MS;
+        let left = self.remaining_text(now_ms);
+        let (what, kind) = match (&self.trouble, self.preparing) {
+            (Some(why), _) => {
+                let what = format!("the resync has been blocked for {stalled}: {why}");
+                (what, Kind::ResyncBlocked)
+            }
             (None, Some((read, files))) => {
-                let still = if stalled_ms >= STALLED_MS {
-                    format!("; the current file has taken {}", words::seconds(stalled_ms))
-                } else {
-                    String::new()
-                };
-                let left = self.remaining_text(now_ms);
-                let what = format!("preparing the resync by reading the local files: {read} of {files}{left}{still}");
-                (what, false)
+                let mut what = format!("preparing the resync by reading the local files: {read} of {files}{left}");
+                if is_stalled {
+                    what += &format!("; the current file has taken {stalled}");
+                }
+                (what, Kind::ResyncRunning)
             }
             (None, None) => {
-                let stalled = if stalled_ms >= STALLED_MS {
-                    format!("; nothing has arrived for {}", words::seconds(stalled_ms))
-                } else {
-                    String::new()
-                };
-                let left = self.remaining_text(now_ms);
                 let pass = match self.passes {
                     0 | 1 => String::new(),
                     pass => format!(" (pass {pass}: the previous one took longer than the log reaches back)"),
                 };
                 let what = format!(
-                    "resyncing from {}{pass}: {:.0} % compared, {} received{left}{stalled}",
+                    "resyncing from {}{pass}: {:.0} % compared, {} received{left}",
                     self.source,
                     self.share() * 100.0,
                     words::bytes(self.bytes),
                 );
-                (what, stalled_ms >= STALLED_MS)
+                if is_stalled {
+                    let what = format!("{what}; nothing has arrived for {stalled}");
+                    (what, Kind::ResyncBlocked)
+                } else {
+                    (what, Kind::ResyncRunning)
+                }
             }
         };
         let what = match self.fallback {
@@ -316,11 +311,6 @@ impl Progress {
             )
         } else {
             advice.to_owned()
-        };
-        let kind = if serious {
-            Kind::ResyncBlocked
-        } else {
-            Kind::ResyncRunning
         };
         Problem::new(kind, what).advise(advice).since(self.began_unix_ms)
     }
@@ -346,11 +336,8 @@ mod tests {
             ..progress.clone()
         };
         assert_eq!(guessed_too_low.left_ms(2000), 0);
-        assert!(
-            progress.problem().summary.contains("25 % compared"),
-            "{}",
-            progress.problem().summary
-        );
+        let summary = progress.problem().summary;
+        assert!(summary.contains("25 % compared"), "{summary}");
     }
 
     #[test]
@@ -432,11 +419,8 @@ mod tests {
         shown.update(|progress| progress.keys = 50);
         let problem = shown.get().problem();
         assert_eq!(problem.id(), "resync-running");
-        assert!(
-            !problem.needs_action && problem.summary.contains("50 % compared"),
-            "{}",
-            problem.summary
-        );
+        assert!(!problem.needs_action, "{problem:?}");
+        assert!(problem.summary.contains("50 % compared"), "{problem:?}");
     }
 
     #[test]

@@ -3,18 +3,19 @@
 use super::clock;
 use super::driver::{self, RealStopped};
 use super::handle::Handle;
+use super::net::Local;
 use super::net::reach::{Reach, Reachable};
 use super::net::retired::RetiredKeys;
 use super::net::tls::Tls;
-use super::net::{self, Local};
 use super::register_file;
 use super::threads::{self, Threads};
 use super::watch::Watch;
 use super::{RealShared, member_file, own_store, watchdog};
 use crate::error::ReplicaError;
 use crate::id::NodeId;
-use crate::node::{Config, Limits, Node, Started, Stopped, election_timeout};
+use crate::node::{Config, Limits, Node, Stopped, election_timeout};
 use crate::write::space::Floors;
+use holdfast_config::{Cluster, Timers};
 use holdfast_storage::disk::lock::StoreLock;
 use holdfast_storage::types::LogIndex;
 use holdfast_system::clock::boottime_ms;
@@ -37,24 +38,11 @@ pub struct Options {
     pub beside: PathBuf,
     pub log_bytes: u64,
     pub floors: Floors,
-    pub cluster_id: String,
-    pub node: String,
-    /// The Raft id, name and address of all three nodes.
-    pub nodes: Vec<(u64, String, SocketAddr)>,
-    /// The Raft ids of the nodes that were removed.
-    pub removed: Vec<u64>,
-    pub ca: PathBuf,
-    pub cert: PathBuf,
-    pub key: PathBuf,
-    pub tick: Duration,
-    pub heartbeat_ticks: u32,
-    pub election_ticks: u32,
-    pub lease: Duration,
-    /// How long a node whose lease has expired keeps the PBX running.
-    pub grace: Duration,
-    /// How long it then keeps the PBX frozen before it gives up the role.
-    pub hold: Duration,
-    pub unclean_wait: Duration,
+    pub cluster: Cluster,
+    /// This node's index in `cluster.nodes`.
+    pub this: usize,
+    pub tls: holdfast_config::Tls,
+    pub timers: Timers,
     pub vip_wait: Duration,
     /// How long the PBX's units may take to stop, one after the other.
     pub units_stop: Duration,
@@ -63,44 +51,43 @@ pub struct Options {
     pub has_vip: bool,
     /// True if this node has priority 0.
     pub never_serves: bool,
-    /// A write that takes longer counts as stalled.
-    pub disk_stall: Duration,
 }
 
 impl Options {
-    pub(super) fn own(&self) -> (NodeId, SocketAddr) {
-        let own = self.nodes.iter().find(|(_, name, _)| *name == self.node);
-        let (id, _, address) = own.expect("the configuration names this node");
-        (NodeId(*id), *address)
+    pub(super) fn id(&self) -> NodeId {
+        NodeId(self.this as u64 + 1)
     }
 
-    fn peers(&self) -> impl Iterator<Item = &(u64, String, SocketAddr)> {
-        self.nodes.iter().filter(|(_, name, _)| *name != self.node)
+    pub(super) fn own(&self) -> &holdfast_config::Node {
+        &self.cluster.nodes[self.this]
+    }
+
+    /// Returns the other two nodes, with their Raft ids.
+    fn peers(&self) -> impl Iterator<Item = (u64, &holdfast_config::Node)> {
+        (1..).zip(&self.cluster.nodes).filter(|(id, _)| *id != self.id().0)
     }
 
     fn node_config(&self) -> Config {
         let ms = |duration: Duration| duration.as_millis() as u64;
+        let timers = &self.timers;
+        let names = self.cluster.nodes.iter().map(|node| node.name.clone());
         Config {
-            id: self.own().0,
-            names: self
-                .nodes
-                .iter()
-                .map(|(id, name, _)| (NodeId(*id), name.clone()))
-                .collect(),
-            tick_ms: ms(self.tick),
-            heartbeat_ticks: self.heartbeat_ticks,
-            election_ticks: self.election_ticks,
-            lease_ms: ms(self.lease),
-            grace_ms: ms(self.grace),
-            hold_ms: ms(self.hold),
-            unclean_wait_ms: ms(self.unclean_wait),
+            id: self.id(),
+            names: (1..).map(NodeId).zip(names).collect(),
+            tick_ms: ms(timers.tick),
+            heartbeat_ticks: timers.heartbeat_ticks,
+            election_ticks: timers.election_ticks,
+            lease_ms: ms(timers.lease()),
+            grace_ms: ms(timers.grace),
+            hold_ms: ms(timers.hold),
+            unclean_wait_ms: ms(timers.unclean_wait),
             vip_wait_ms: ms(self.vip_wait),
             units_stop_ms: ms(self.units_stop),
-            disk_stall_ms: ms(self.disk_stall),
+            disk_stall_ms: ms(timers.disk_stall),
             needs_agent: self.needs_agent,
             has_vip: self.has_vip,
             never_serves: self.never_serves,
-            was_member: member_file::is_recorded(&self.beside, &self.cluster_id),
+            was_member: member_file::is_recorded(&self.beside, &self.cluster.id),
             seed: rand::rng().random(),
             floors: self.floors,
             limits: Limits::default(),
@@ -110,21 +97,16 @@ impl Options {
 
     /// Describes this node to the network layer.
     fn local(&self, shared: &RealShared, joined: LogIndex, reach: Reachable) -> Local {
-        let (id, address) = self.own();
-        let remote = |(id, name, _): &(u64, String, _)| net::Remote {
-            name: name.clone(),
-            id: *id,
-        };
         Local {
-            cluster_id: self.cluster_id.clone(),
-            node: self.node.clone(),
-            id: id.0,
+            cluster_id: self.cluster.id.clone(),
+            node: self.own().name.clone(),
+            id: self.id().0,
             store_id: shared.store_id.clone(),
             joined: joined.0,
             lineage: shared.lineage.clone(),
             timing: self.node_config().timing(),
-            bind: address.ip(),
-            peers: self.peers().map(remote).collect(),
+            bind: self.own().address,
+            peers: self.peers().map(|(id, node)| (id, node.name.clone())).collect(),
             reach,
         }
     }
@@ -147,9 +129,10 @@ impl Replica {
     pub fn start(options: &Options) -> Result<Self, ReplicaError> {
         // Opening the store removes its clean-stop mark, and a failure after that would look like a crash at the next
         // start. The steps that can fail without an open store therefore come first.
-        let tls = Tls::load(&options.ca, &options.cert, &options.key, RetiredKeys::default())?;
+        let files = &options.tls;
+        let tls = Tls::load(&files.ca, &files.cert, &files.key, RetiredKeys::default())?;
         let store_lock = own_store::lock(options)?;
-        let listener = bind(options.own().1)?;
+        let listener = bind(options.own().replication())?;
         // This only checks that the file is readable. `Node::start` reads it again.
         election_timeout::recorded_ms(&own_store::open_disk(options)?)?;
         let opened = own_store::open(options)?;
@@ -161,25 +144,15 @@ impl Replica {
         }
         let store_ids = own_store::store_ids(options)?;
         let joined = opened.identity.joined;
-        let Started {
-            node,
-            log,
-            apply,
-            checkpoint,
-            reader,
-        } = Node::start(
-            options.node_config(),
-            opened,
-            store_ids,
-            clock::now(),
-            clock::slewed_ppm(),
-        )?;
+        let config = options.node_config();
+        let started = Node::start(config, opened, store_ids, clock::now(), clock::slewed_ppm())?;
+        let node = started.node;
         let shared = node.shared().clone();
 
         // Load the retired keys before any connection is made, so that a replaced machine is refused from the start.
         tls.retired.set(register_file::retired_keys(&options.store));
-        let members = options.peers().filter(|(id, ..)| !options.removed.contains(id));
-        let addresses = members.map(|(id, _, address)| (*id, *address)).collect();
+        let members = options.peers().filter(|(_, node)| !node.removed);
+        let addresses = members.map(|(id, node)| (id, node.replication())).collect();
         let (reach, reachable) = watch::channel(Arc::new(Reach {
             addresses,
             tls,
@@ -189,7 +162,13 @@ impl Replica {
 
         // The consensus thread starts last, because it needs the workers' queues.
         let (to_node, reports) = mpsc::unbounded_channel();
-        let (threads, workers) = Threads::start(log, apply, checkpoint, &reader, &to_node)?;
+        let (threads, workers) = Threads::start(
+            started.log,
+            started.apply,
+            started.checkpoint,
+            &started.reader,
+            &to_node,
+        )?;
         let ticks = Arc::new(AtomicU64::new(0));
         let (watchdog, stopped) = sync_channel(0);
         let watched = ticks.clone();
@@ -199,7 +178,7 @@ impl Replica {
         let node = Arc::new(Mutex::new(Some(node)));
         let setup = driver::Setup {
             node: node.clone(),
-            tick: options.tick,
+            tick: options.timers.tick,
             control,
             reports,
             workers,
@@ -243,11 +222,7 @@ fn bind(address: SocketAddr) -> Result<std::net::TcpListener, ReplicaError> {
     let failed = |source: std::io::Error| match source.kind() {
         std::io::ErrorKind::AddrNotAvailable => ReplicaError::NotHere(address),
         std::io::ErrorKind::AddrInUse => ReplicaError::Taken(address),
-        _ => ReplicaError::Net {
-            what: "listening for peers on",
-            address: address.to_string(),
-            source,
-        },
+        _ => ReplicaError::Listen(address, source),
     };
     let domain = socket2::Domain::for_address(address);
     let socket = socket2::Socket::new(domain, socket2::Type::STREAM, None).map_err(failed)?;

@@ -1,6 +1,7 @@
 //! Detects that the store's volume is not mounted. The mount point is then empty, and a new store in it would have a
 //! vote. Two such nodes would create a new, empty file system, and the PBX would use it.
 
+use holdfast_config::atomic_file;
 use holdfast_storage::error::StoreError;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -18,12 +19,10 @@ fn is_on_separate_volume(store: &Path, config_dir: &Path) -> io::Result<bool> {
 pub(crate) fn remember(store: &Path, config_dir: &Path) {
     let marker = config_dir.join(MARKER_FILE);
     let text = format!("{}\n", store.display());
-    let recorded = is_on_separate_volume(store, config_dir).and_then(|is_on_separate_volume| {
-        if is_on_separate_volume && !is_recorded(store, &marker) {
-            holdfast_config::atomic_file::write(&marker, text.as_bytes(), 0o644)?;
-        }
-        Ok(())
-    });
+    let recorded = match is_on_separate_volume(store, config_dir) {
+        Ok(true) if !is_recorded(store, &marker) => atomic_file::write(&marker, text.as_bytes(), 0o644),
+        other => other.map(drop),
+    };
     if let Err(error) = recorded {
         tracing::warn!(%error, path = %marker.display(), "cannot record that the store is on a separate volume; a start without that volume mounted will not be detected");
     }

@@ -18,7 +18,7 @@ use holdfast_proto::configure::participant_server::Participant as _;
 use holdfast_proto::configure::{
     ApplyAnswer, ApplyRequest, DiffAnswer, DiffRequest, NodeOutcome, NodeSettings, PrepareRequest, Transaction,
 };
-use holdfast_replicator::register::configuration::{self, Decision, Verdict, Vote};
+use holdfast_replicator::register::configuration::{self, Decision, Vote};
 use holdfast_system::escape;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -162,28 +162,20 @@ async fn apply(
         }
     }
     let votes = Vec::from_iter(parts.iter().map(NodeProgress::vote));
-    let verdict = if service.local.view().alone {
-        configuration::verdict_alone(&votes)
-    } else {
-        configuration::verdict(&votes)
-    };
-    let outcome = match verdict {
-        Verdict::Abort => {
-            for part in &mut parts {
-                part.outcome.error += &std::mem::take(&mut part.outcome.absent_because);
-            }
-            Ok(false)
+    let outcome = if !configuration::is_accepted(&votes, service.local.view().alone) {
+        for part in &mut parts {
+            part.outcome.error += &std::mem::take(&mut part.outcome.absent_because);
         }
-        _ if dry_run => Ok(false),
-        Verdict::Decide => configuration::decide(
-            &*service.register,
-            &Decision {
-                id: transaction.id,
-                text: request.text,
-            },
-        )
-        .await
-        .map(|()| true),
+        Ok(false)
+    } else if dry_run {
+        Ok(false)
+    } else {
+        let decision = Decision {
+            id: transaction.id,
+            text: request.text,
+        };
+        let decided = configuration::decide(&*service.register, &decision).await;
+        decided.map(|()| true)
     };
     if outcome == Ok(true) {
         join_all(parts.iter_mut().map(|part| part.activate(transaction))).await;

@@ -10,7 +10,7 @@ use holdfast_storage::integrity::repair::Since;
 use holdfast_storage::log::LogReader;
 use holdfast_storage::resync::Joint;
 use holdfast_storage::types::{LogIndex, Term};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
 /// A receiver that sends no request for this long is gone.
@@ -31,12 +31,8 @@ struct Keep {
 }
 
 impl Kept {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Keep>> {
-        self.0.lock()
-    }
-
     fn keep(&self, node: u64, after: LogIndex, until_ms: u64) {
-        self.all().insert(node, Keep { after, until_ms });
+        self.0.lock().insert(node, Keep { after, until_ms });
     }
 
     /// Keeps the entries after `checkpoint` for this node. Returns `None` if some of them are already gone.
@@ -63,21 +59,21 @@ impl Kept {
 
     /// Sets a new expiry time. Returns false if the entries of this pass are no longer kept.
     fn extend(&self, node: u64, basis: &Basis, until_ms: u64) -> bool {
-        let mut all = self.all();
+        let mut all = self.0.lock();
         let keep = all.get_mut(&node).filter(|keep| keep.after == basis.checkpoint);
         keep.map(|keep| keep.until_ms = until_ms).is_some()
     }
 
     /// Returns how far the log may be trimmed when `index` is checkpointed.
     pub fn trim_to(&self, index: LogIndex, now_ms: u64) -> LogIndex {
-        let mut all = self.all();
+        let mut all = self.0.lock();
         all.retain(|_, keep| keep.until_ms > now_ms);
         all.values().map(|keep| keep.after).fold(index, Ord::min)
     }
 
     /// Stops keeping any entries, because the log needs the room. The receivers then need another pass.
     pub fn give_up(&self) {
-        let mut all = self.all();
+        let mut all = self.0.lock();
         if !all.is_empty() {
             tracing::warn!(
                 "the log is almost full and cannot be kept for the running resync, which needs another pass"

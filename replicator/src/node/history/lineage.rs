@@ -539,7 +539,7 @@ impl Lineage {
     }
 
     /// Returns true if this node serves alone, and it is still open whether it or another side goes on.
-    pub fn has_rival(&self, _now_ms: u64) -> bool {
+    pub fn has_rival(&self) -> bool {
         self.state().is_contest_open
     }
 

@@ -98,7 +98,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             served_ago_ms: serves.then(|| now_ms.saturating_sub(heard_ms)),
         });
         // This comes after `update`, in which a lone node judges its peers.
-        core.has_rival = lineage.has_rival(now_ms) || now_ms < self.started_ms + HANDSHAKE_WAIT_MS;
+        core.has_rival = lineage.has_rival() || now_ms < self.started_ms + HANDSHAKE_WAIT_MS;
     }
 
     /// Forgets the hashes of old entries at which no peer's log can end, because no comparison needs them. An absent

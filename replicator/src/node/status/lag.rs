@@ -50,15 +50,13 @@ impl Lag {
             *self = Self::default();
             return;
         }
-        if self.since_ms.is_none() {
-            self.since_ms = Some(now_ms);
-            self.shrank_ms = now_ms;
+        if self.since_ms.is_none() || last != self.own_end {
             self.own_end = last;
             self.own_end_changed_ms = now_ms;
         }
-        if last != self.own_end {
-            self.own_end = last;
-            self.own_end_changed_ms = now_ms;
+        if self.since_ms.is_none() {
+            self.since_ms = Some(now_ms);
+            self.shrank_ms = now_ms;
         }
         self.bytes = bytes;
         // A new peak restarts the estimate. If the lag had dipped before, that dip was no real progress.

@@ -140,16 +140,12 @@ mod tests {
     }
 
     fn log_of_two_writes(segment_bytes: u64) -> Log<SimDisk> {
-        let (disk, segments) = (SimDisk::new(), 4);
-        Log::format(
-            disk.clone(),
-            Geometry {
-                segment_bytes,
-                segments,
-            },
-            [1; 16],
-        )
-        .unwrap();
+        let disk = SimDisk::new();
+        let geometry = Geometry {
+            segment_bytes,
+            segments: 4,
+        };
+        Log::format(disk.clone(), geometry, [1; 16]).unwrap();
         let (mut log, _) = Log::open(disk, [1; 16], LogIndex::ZERO).unwrap();
         log.append(None, &[write(1, 1, 7), write(2, 1, 8)]).unwrap();
         log

@@ -131,7 +131,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
             role_epoch: self.epoch,
             term: core.term(),
             leader: self.known_leader(),
-            candidate: self.known_leader().is_none(),
             sequenced: core.last(),
             durable: core.durable(),
             committed: core.committed(),

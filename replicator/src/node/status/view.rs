@@ -32,8 +32,6 @@ pub struct View {
     pub term: u64,
     /// The Raft id of the leader, which may be this node.
     pub leader: Option<u64>,
-    /// True during an election, while no leader is known.
-    pub candidate: bool,
     /// This field and the next four are the last log index that has reached each state.
     pub sequenced: u64,
     pub durable: u64,
@@ -129,7 +127,7 @@ impl View {
             Role::HandOver { .. } => proto::Role::Handover,
             Role::None if self.halted.is_some() => proto::Role::Halted,
             Role::None if self.at_ms == 0 => proto::Role::Starting,
-            Role::None if self.candidate => proto::Role::Candidate,
+            Role::None if self.leader.is_none() => proto::Role::Candidate,
             Role::None if self.unclean_start || self.lag.is_far() => proto::Role::CatchingUp,
             Role::None => proto::Role::Standby,
         }

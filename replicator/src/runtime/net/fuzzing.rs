@@ -2,7 +2,7 @@
 
 use super::reach::{Reach, Reachable};
 use super::tls::Tls;
-use super::{Local, Remote, frames, handshake as rules};
+use super::{Local, frames, handshake as rules};
 use crate::node::lineage::Lineage;
 use bytes::Bytes;
 use holdfast_proto::stream::Frame;
@@ -38,7 +38,6 @@ fn reach() -> Reachable {
 }
 
 fn local() -> Local {
-    let remote = |name: &str, id| Remote { name: name.into(), id };
     Local {
         cluster_id: "3f0d".into(),
         node: "n1".into(),
@@ -48,7 +47,7 @@ fn local() -> Local {
         lineage: Arc::new(Lineage::new(5, Vec::new())),
         timing: crate::raft::lease::Timing::default(),
         bind: HERE,
-        peers: vec![remote("n2", 2), remote("n3", 3)],
+        peers: [(2, "n2".to_owned()), (3, "n3".to_owned())].into(),
         reach: reach(),
     }
 }

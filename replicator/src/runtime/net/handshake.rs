@@ -81,12 +81,12 @@ fn release_fault(hello: &Hello) -> Option<String> {
 }
 
 /// Returns the reason to refuse a handshake, if any. `certified` is the name in the peer's certificate.
-fn refusal_reason(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String> {
+fn refusal_reason(local: &Local, hello: &Hello, certified: &str) -> Option<String> {
     identity_fault(local, hello, certified).or_else(|| removal(local, hello))
 }
 
 /// Returns why the peer is not who it claims to be, or is no node of this cluster.
-fn identity_fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String> {
+fn identity_fault(local: &Local, hello: &Hello, certified: &str) -> Option<String> {
     if let Some(why) = release_fault(hello) {
         return Some(why);
     }
@@ -96,17 +96,13 @@ fn identity_fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Opti
             hello.cluster_id, local.cluster_id
         ));
     }
-    if certified.is_some_and(|name| name != hello.node) {
+    if certified != hello.node {
         return Some(format!(
-            "it identifies itself as {}, but its certificate was issued to {}",
-            hello.node,
-            certified.unwrap_or_default()
+            "it identifies itself as {}, but its certificate was issued to {certified}",
+            hello.node
         ));
     }
-    let known = local
-        .peers
-        .iter()
-        .any(|peer| peer.name == hello.node && peer.id == hello.id);
+    let known = local.peers.get(&hello.id) == Some(&hello.node);
     (!known).then(|| {
         format!(
             "{} (number {}) is not a peer in this node's configuration",
@@ -184,9 +180,9 @@ pub(super) async fn accept(
     caller: Caller<'_>,
 ) -> io::Result<Hello> {
     let theirs = read_hello(stream, |_| {}).await?;
-    let fault = refusal_reason(local, &theirs, Some(caller.name));
+    let fault = refusal_reason(local, &theirs, caller.name);
     let address_fault = wrong_address(local, &theirs, caller.address);
-    let is_removed = local.peers.iter().any(|peer| peer.id == theirs.id) && local.reach.address(theirs.id).is_none();
+    let is_removed = local.peers.contains_key(&theirs.id) && local.reach.address(theirs.id).is_none();
     // Decide whether the caller is a former member. A key that is only marked as replaced still works at the configured
     // address.
     let replaced = match caller.key {
@@ -196,19 +192,20 @@ pub(super) async fn accept(
     };
     // A node that serves alone tells this one to stand down only after it has compared when both sides have served. It
     // is heard even from another address, because it may have moved since its recovery.
-    let has_judged = introduction(&theirs).store_state.stage() == Stage::Alone;
+    let introduced = introduction(&theirs);
+    let has_judged = introduced.store_state.stage() == Stage::Alone;
     if fault.is_none() && !replaced && has_judged {
         local.lineage.hear(&theirs.node, &theirs.succeeds);
     }
     // Compare the two sides even if this node has replaced the caller. This side may be a recovered copy on which the
     // replacement was only rehearsed. The comparison must precede `answer`, which reports its result.
     if fault.is_none() {
-        local.lineage.judge_caller(&theirs.node, &introduction(&theirs));
+        local.lineage.judge_caller(&theirs.node, &introduced);
     }
     // A machine that was removed is refused, but it may still have the only copy of acknowledged writes.
     if let Some(summary) = &theirs.summary
         && replaced
-        && identity_fault(local, &theirs, Some(caller.name)).is_none()
+        && identity_fault(local, &theirs, caller.name).is_none()
     {
         local.lineage.hear_former_member(theirs.id, summary);
     }
@@ -217,7 +214,7 @@ pub(super) async fn accept(
         .or_else(|| (caller.key == KeyState::Retired).then(|| retirement(caller.name)))
         .or(address_fault)
         .or_else(|| another_history(local, &theirs));
-    let own = local.lineage.answer(&introduction(&theirs));
+    let own = local.lineage.answer(&introduced);
     if let Some(why) = why {
         let refused = Frame {
             body: Some(Body::Refused(Refused {
@@ -253,12 +250,12 @@ pub(super) async fn open(
             summary: refused.summary.clone(),
             has_replaced_receiver: refused.replaced,
         };
-        if let Some(peer) = local.peers.iter().find(|peer| peer.name == expected) {
-            local.lineage.meet(peer.id, expected, &theirs, boottime_ms());
+        if let Some((id, _)) = local.peers.iter().find(|(_, name)| *name == expected) {
+            local.lineage.meet(*id, expected, &theirs, boottime_ms());
         }
     })
     .await?;
-    if let Some(why) = refusal_reason(local, &theirs, Some(expected)).or_else(|| another_history(local, &theirs)) {
+    if let Some(why) = refusal_reason(local, &theirs, expected).or_else(|| another_history(local, &theirs)) {
         return Err(invalid(why));
     }
     Ok(theirs)

@@ -28,6 +28,7 @@ use crate::raft::lease::Timing;
 use holdfast_proto::stream::Hello;
 use holdfast_storage::types::LogIndex;
 use reach::Reachable;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -56,15 +57,9 @@ pub struct Local {
     pub lineage: Arc<Lineage>,
     pub timing: Timing,
     pub bind: IpAddr,
-    pub peers: Vec<Remote>,
+    /// The peers' names, by Raft id.
+    pub peers: BTreeMap<u64, String>,
     pub(crate) reach: Reachable,
-}
-
-/// A peer's name and Raft id.
-#[derive(Clone, Debug)]
-pub struct Remote {
-    pub name: String,
-    pub id: u64,
 }
 
 /// The channel through which the connections send events to the loop that runs the node.

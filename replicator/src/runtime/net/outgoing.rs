@@ -10,7 +10,7 @@
 use super::frames::Batch;
 use super::parts::{self, PART_BYTES};
 use super::reach::Reachable;
-use super::{Local, Remote, ToLoop, describe_error, dial, handshake, pacing};
+use super::{Local, ToLoop, describe_error, dial, handshake, pacing};
 use crate::id::NodeId;
 use crate::node::PeerEvent;
 use crate::raft::wire::{self, PeerMessage};
@@ -62,7 +62,7 @@ pub(crate) struct Outgoing {
 }
 
 impl Outgoing {
-    pub(crate) fn start(remote: Remote, local: Arc<Local>, to_loop: ToLoop) -> Self {
+    pub(crate) fn start(peer: u64, local: Arc<Local>, to_loop: ToLoop) -> Self {
         let (queue, messages) = mpsc::channel(QUEUE_MESSAGES);
         let (urgent, urgent_messages) = mpsc::channel(QUEUE_MESSAGES);
         let bytes = Rc::new(Cell::new(0));
@@ -71,7 +71,7 @@ impl Outgoing {
         let link = Link {
             reach: local.reach.clone(),
             dialer: Rc::new(Dialer {
-                remote,
+                peer,
                 local,
                 to_loop,
                 called: called.clone(),
@@ -139,7 +139,8 @@ type Stream = TlsStream<TcpStream>;
 
 /// Opens the connections of a link, also while the link still writes to an earlier one.
 struct Dialer {
-    remote: Remote,
+    /// The peer's Raft id.
+    peer: u64,
     local: Arc<Local>,
     to_loop: ToLoop,
     called: Rc<Notify>,
@@ -148,7 +149,7 @@ struct Dialer {
 impl Dialer {
     /// Sends an event to the loop. Returns false if the loop has ended.
     async fn report(&self, event: PeerEvent) -> bool {
-        self.to_loop.send((NodeId(self.remote.id), event)).await.is_ok()
+        self.to_loop.send((NodeId(self.peer), event)).await.is_ok()
     }
 
     async fn connect(&self, destination: Option<SocketAddr>, is_eager: bool) -> io::Result<Stream> {
@@ -164,11 +165,12 @@ impl Dialer {
     /// Runs TLS and the handshake on a new connection, and reports the handshake to the loop.
     async fn shake_hands(&self, stream: TcpStream) -> io::Result<Stream> {
         tune(&stream)?;
-        let name = ServerName::try_from(self.remote.name.clone()).map_err(super::frames::invalid)?;
+        let peer_name = &self.local.peers[&self.peer];
+        let name = ServerName::try_from(peer_name.clone()).map_err(super::frames::invalid)?;
         let connector = TlsConnector::from(self.local.reach.now().tls.client.clone());
         let mut stream = connector.connect(name, stream).await?;
         stream.get_mut().1.set_buffer_limit(Some(WRITE_BYTES));
-        let hello = handshake::open(&mut stream, &self.local, &self.remote.name).await?;
+        let hello = handshake::open(&mut stream, &self.local, peer_name).await?;
         self.report(handshake(hello)).await;
         Ok(stream)
     }
@@ -237,7 +239,7 @@ impl Link {
     /// Connects, sends until the connection breaks, reports why, and starts again. It returns when the loop has ended.
     async fn run(mut self) {
         let dialer = self.dialer.clone();
-        let peer = self.dialer.remote.id;
+        let peer = self.dialer.peer;
         let mut pause = RETRY_FIRST;
         let mut eager_until_ms = 0;
         loop {
@@ -319,7 +321,7 @@ impl Link {
                 () = &mut reconnect => {
                     return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "this side stands down"));
                 }
-                () = reach.moved(self.dialer.remote.id, destination) => {
+                () = reach.moved(self.dialer.peer, destination) => {
                     return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "its address was changed"));
                 }
                 // The peer never writes to this connection, so the read completes when the peer is gone.
@@ -367,7 +369,7 @@ impl Link {
     /// message and splits large ones, so that no buffer fills ahead of a heartbeat.
     async fn write(&mut self, stream: &mut (impl AsyncWrite + Unpin), first: PeerMessage) -> io::Result<()> {
         let mut next = Some(first);
-        let is_limited_link = self.reach.is_limited(self.dialer.remote.id);
+        let is_limited_link = self.reach.is_limited(self.dialer.peer);
         while let Some(message) = next {
             if !message.may_pass() {
                 self.bytes.set(self.bytes.get().saturating_sub(message.size()));

@@ -24,17 +24,11 @@ impl RateLimit {
 
 /// Sets a socket's rate limit, or lifts it with `None`. It also limits the unsent bytes that the kernel buffers.
 pub fn set_rate(socket: BorrowedFd<'_>, bytes_per_s: Option<u32>) -> std::io::Result<()> {
+    let rate = bytes_per_s.unwrap_or(u32::MAX);
+    let unsent_max = bytes_per_s.map_or(UNSENT_MAX, |_| UNSENT_MAX_WHILE_LIMITED);
     for (level, option, value) in [
-        (
-            libc::SOL_SOCKET,
-            libc::SO_MAX_PACING_RATE,
-            bytes_per_s.unwrap_or(u32::MAX),
-        ),
-        (
-            libc::IPPROTO_TCP,
-            libc::TCP_NOTSENT_LOWAT,
-            bytes_per_s.map_or(UNSENT_MAX, |_| UNSENT_MAX_WHILE_LIMITED),
-        ),
+        (libc::SOL_SOCKET, libc::SO_MAX_PACING_RATE, rate),
+        (libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, unsent_max),
     ] {
         // SAFETY: The descriptor is open while it is borrowed, and the kernel reads the four bytes of the value.
         if unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, (&raw const value).cast(), 4) } != 0 {

@@ -138,7 +138,7 @@ fn one_peer_that_has_seen_no_break_saves_the_quorum() {
         let lone = recovered();
         assert!(!lone.meet(2, "n2", &since(7), 0));
         tick(&lone, Stage::Alone, 50);
-        assert!(lone.has_rival(50) && lone.introduction().succeeds.is_empty());
+        assert!(lone.has_rival() && lone.introduction().succeeds.is_empty());
         second.inspect(|term| assert!(!lone.meet(3, "n3", &since(*term), 100)));
         tick(&lone, Stage::Alone, SECOND_PEER_MS);
         assert_eq!((lone.outlived(), lone.introduction().succeeds), outcome);
@@ -171,7 +171,7 @@ fn a_lone_node_waits_for_a_quorum_only_while_none_of_its_nodes_has_stood_down() 
         lone.meet(2, "n2", &without_leader(false), 0);
         lone.meet(3, "n3", &without_leader(has_stood_down), 0);
         tick(&lone, Stage::Alone, SECOND_PEER_MS);
-        assert_eq!(lone.has_rival(SECOND_PEER_MS), !has_stood_down);
+        assert_eq!(lone.has_rival(), !has_stood_down);
         assert_eq!((lone.outlived(), lone.introduction().succeeds), (None, vec![]));
     }
 }
