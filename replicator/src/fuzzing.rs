@@ -259,12 +259,10 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         ..stream::CheckPart::default()
     };
     let handover = stream::Handover {
-        relay: None,
-        outage_ms: 0,
         term: 3,
         vip_released: true,
         reason: "planned".into(),
-        facts: String::new(),
+        ..stream::Handover::default()
     };
     let messages = [
         raft(append),

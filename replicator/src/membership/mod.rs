@@ -145,28 +145,17 @@ mod tests {
 
     #[test]
     fn a_change_must_not_cut_off_what_is_in_use() {
+        use Change::{Move, Remove, Replace};
         use ChangeRefusal::*;
         let (known, degraded) = (healthy(), without(healthy(), N3));
-        assert_eq!(known.permits("n3", Change::Move, false), Ok(()));
-        assert!(matches!(known.permits("n1", Change::Move, false), Err(MovesActive(_))));
-        assert!(matches!(
-            known.permits("n3", Change::Remove, false),
-            Err(StillAnswers(_))
-        ));
-        assert!(matches!(
-            known.permits("n4", Change::Move, false),
-            Err(UnknownNode { .. })
-        ));
-        assert_eq!(degraded.permits("n3", Change::Replace, false), Ok(()));
-        assert!(matches!(
-            degraded.permits("n2", Change::Move, false),
-            Err(NeedsBoth { .. })
-        ));
+        assert_eq!(known.permits("n3", Move, false), Ok(()));
+        assert!(matches!(known.permits("n1", Move, false), Err(MovesActive(_))));
+        assert!(matches!(known.permits("n3", Remove, false), Err(StillAnswers(_))));
+        assert!(matches!(known.permits("n4", Move, false), Err(UnknownNode { .. })));
+        assert_eq!(degraded.permits("n3", Replace, false), Ok(()));
+        assert!(matches!(degraded.permits("n2", Move, false), Err(NeedsBoth { .. })));
         let alone = without(degraded, N2);
-        assert!(matches!(
-            alone.permits("n3", Change::Replace, false),
-            Err(OtherSilent { .. })
-        ));
+        assert!(matches!(alone.permits("n3", Replace, false), Err(OtherSilent { .. })));
     }
 
     #[test]
@@ -233,14 +222,10 @@ mod tests {
     fn a_concurrent_change_is_not_taken_for_this_one() {
         let ours = members(5, "10.0.0.3");
         let of = |revision, third| spread(Some(&members(revision, third)), &ours);
-        assert_eq!(
-            (spread(None, &ours), of(4, "10.0.0.3")),
-            (Spread::NotYet, Spread::NotYet)
-        );
-        assert_eq!(
-            (of(5, "10.0.0.3"), of(6, "10.0.0.9")),
-            (Spread::Adopted, Spread::Adopted)
-        );
+        assert_eq!(spread(None, &ours), Spread::NotYet);
+        assert_eq!(of(4, "10.0.0.3"), Spread::NotYet);
+        assert_eq!(of(5, "10.0.0.3"), Spread::Adopted);
+        assert_eq!(of(6, "10.0.0.9"), Spread::Adopted);
         assert_eq!(of(5, "10.0.0.9"), Spread::Conflict);
     }
 }

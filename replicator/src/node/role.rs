@@ -121,6 +121,11 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    const SUSPENDED: Role = Role::Suspended {
+        term: 3,
+        grace_until_ms: 4000,
+    };
+
     fn leading(term: u64) -> Facts {
         Facts {
             now_ms: 1000,
@@ -134,24 +139,17 @@ mod tests {
         }
     }
 
+    fn expired() -> Facts {
+        Facts {
+            lease_until_ms: 900,
+            ..leading(3)
+        }
+    }
+
     #[test]
     fn a_lease_that_is_renewed_in_time_resumes_the_role() {
-        let role = Role::Active { term: 3 };
-        let role = role.step(
-            &Facts {
-                lease_until_ms: 900,
-                ..leading(3)
-            },
-            3000,
-        );
-        assert_eq!(
-            role,
-            Role::Suspended {
-                term: 3,
-                grace_until_ms: 4000
-            }
-        );
-        assert_eq!(role.step(&leading(3), 3000), Role::Active { term: 3 });
+        assert_eq!(Role::Active { term: 3 }.step(&expired(), 3000), SUSPENDED);
+        assert_eq!(SUSPENDED.step(&leading(3), 3000), Role::Active { term: 3 });
     }
 
     #[test]
@@ -160,61 +158,31 @@ mod tests {
             stalled: true,
             ..leading(3)
         };
-        let expired = Facts {
-            lease_until_ms: 900,
-            ..leading(3)
-        };
-        let suspended = Role::Suspended {
-            term: 3,
-            grace_until_ms: 4000,
-        };
         let handing_over = Role::HandOver { term: 3 };
-        assert_eq!(Role::Active { term: 3 }.step(&stalled, 3000), suspended);
+        assert_eq!(Role::Active { term: 3 }.step(&stalled, 3000), SUSPENDED);
         assert_eq!(handing_over.step(&stalled, 3000), handing_over);
-        assert_eq!(handing_over.step(&expired, 3000), suspended);
+        assert_eq!(handing_over.step(&expired(), 3000), SUSPENDED);
     }
 
     #[test]
     fn winning_again_resumes_only_if_nobody_wrote_between() {
-        let role = Role::Suspended {
-            term: 3,
-            grace_until_ms: 4000,
+        let elected_after = |before_own_term| Facts {
+            before_own_term,
+            ..leading(5)
         };
-        assert_eq!(
-            role.step(
-                &Facts {
-                    before_own_term: 3,
-                    ..leading(5)
-                },
-                3000
-            ),
-            Role::Active { term: 5 }
-        );
-        assert_eq!(
-            role.step(
-                &Facts {
-                    before_own_term: 4,
-                    ..leading(5)
-                },
-                3000
-            ),
-            Role::Lost { term: 3 }
-        );
+        assert_eq!(SUSPENDED.step(&elected_after(3), 3000), Role::Active { term: 5 });
+        assert_eq!(SUSPENDED.step(&elected_after(4), 3000), Role::Lost { term: 3 });
     }
 
     #[test]
     fn the_role_is_lost_when_the_grace_period_expires() {
-        let role = Role::Suspended {
-            term: 3,
-            grace_until_ms: 4000,
-        };
         let cut = Facts {
             now_ms: 4000,
             leader: false,
             lease_until_ms: 0,
             ..leading(3)
         };
-        assert_eq!(role.step(&cut, 3000), Role::Lost { term: 3 });
+        assert_eq!(SUSPENDED.step(&cut, 3000), Role::Lost { term: 3 });
     }
 
     proptest! {

@@ -85,37 +85,29 @@ fn write(ino: Ino) -> Op {
 
 #[test]
 fn what_waits_to_be_admitted_goes_before_logs() {
-    let (disk, identity) = (
-        SimDisk::default(),
-        Identity {
-            cluster: "pbx".into(),
-            node: "n1".into(),
-            store: [1; 16],
-            joined: LogIndex::ZERO,
-        },
-    );
+    let disk = SimDisk::default();
+    let identity = Identity {
+        cluster: "pbx".into(),
+        node: "n1".into(),
+        store: [1; 16],
+        joined: LogIndex::ZERO,
+    };
     let geometry = Geometry {
         segment_bytes: 512 << 10,
         segments: 4,
     };
     open::format_as(&disk, &identity, geometry).unwrap();
     let store = open::open(disk, SimMeta::new(), identity).unwrap().store;
-    let (mut sequencer, mut log) = (
-        Sequencer::new(store.clone(), std::sync::Arc::default()),
-        Log {
-            last: 1,
-            ..Log::default()
-        },
-    );
+    let mut sequencer = Sequencer::new(store.clone(), std::sync::Arc::default());
+    let mut log = Log {
+        last: 1,
+        ..Log::default()
+    };
     store.overlay.sequence(LogIndex(1), &plan::root(NOW.wall));
     let named = |parent, name: &str| store.lookup(parent, name.as_bytes()).unwrap().0;
     let (file, directory) = (libc::S_IFREG | 0o644, libc::S_IFDIR | 0o755);
-    submit(
-        &mut sequencer,
-        &store,
-        &mut log,
-        create(Ino::ROOT, "log", directory, Some(Class::Logs)),
-    );
+    let create_logs = create(Ino::ROOT, "log", directory, Some(Class::Logs));
+    submit(&mut sequencer, &store, &mut log, create_logs);
     let logs = named(Ino::ROOT, "log");
     submit(&mut sequencer, &store, &mut log, create(logs, "lines", file, None));
     submit(&mut sequencer, &store, &mut log, create(Ino::ROOT, "call", file, None));

@@ -47,12 +47,6 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         .into();
     });
     let state = stream::NodeState {
-        third: None,
-        findings: None,
-        priority: None,
-        healthy_replica: false,
-        last_resort: false,
-        alone: false,
         forgetful: true,
         last_term: 7,
         last_index: 44,
@@ -64,21 +58,7 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         lag_bytes: 512,
         history: 1_700_000_000_000_000_000,
         suspended: true,
-        third_store: 0,
-        store_spare: 0,
-        stored: 0,
-        disk_stalled: false,
-        store_headroom: None,
-        store_total: None,
-        stop_order: 0,
-        second_best: false,
-        stage: 0,
-        tip: None,
-        founding_confirmed: false,
-        hash: None,
-        store: 0,
-        receiver_store: 0,
-        has_forked: false,
+        ..stream::NodeState::default()
     };
     let part = stream::CheckPart {
         index: 44,
@@ -95,12 +75,10 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         next: Bytes::from_static(b"next"),
     };
     let handover = stream::Handover {
-        facts: String::new(),
-        relay: None,
-        outage_ms: 0,
         term: 7,
         vip_released: true,
         reason: "planned".into(),
+        ..stream::Handover::default()
     };
     let campaign = |message: &mut Message| {
         log(message);
@@ -146,19 +124,11 @@ fn handshakes() -> Vec<(&'static str, stream::Frame)> {
         features: 1,
         history: 1_700_000_000_000_000_000,
         joined: 4711,
-        lease_ms: 0,
-        after_lease_ms: 0,
-        succeeds: Vec::new(),
-        standing: None,
-        summary: None,
+        ..stream::Hello::default()
     };
     let refused = stream::Refused {
-        replaced: false,
-        history: 0,
         why: "a reason".into(),
-        succeeds: Vec::new(),
-        standing: None,
-        summary: None,
+        ..stream::Refused::default()
     };
     let frame = |body| stream::Frame { body: Some(body) };
     vec![

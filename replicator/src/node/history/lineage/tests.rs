@@ -124,11 +124,6 @@ fn a_file_system_is_superseded_only_by_its_descendant() {
 
 #[test]
 fn one_peer_that_has_seen_no_break_saves_the_quorum() {
-    let recovered = || {
-        let mut lone = Lineage::new(6, vec![5]);
-        (lone.origin.replaced.history, lone.origin.replaced.last_term) = (5, Term(4));
-        lone
-    };
     let since = |term| old_node(term, false);
     for (second, outcome) in [
         (Some(4), (Some("n3"), vec![])),
@@ -143,6 +138,14 @@ fn one_peer_that_has_seen_no_break_saves_the_quorum() {
         tick(&lone, Stage::Alone, SECOND_PEER_MS);
         assert_eq!((lone.outlived(), lone.introduction().succeeds), outcome);
     }
+}
+
+/// Returns a store of history 6, whose recovery has replaced history 5 in term 4.
+fn recovered() -> Lineage {
+    let mut lone = Lineage::new(6, vec![5]);
+    lone.origin.replaced.history = 5;
+    lone.origin.replaced.last_term = Term(4);
+    lone
 }
 
 fn old_node(since_term: u64, obsolete: bool) -> Introduction {
@@ -161,8 +164,7 @@ fn old_node(since_term: u64, obsolete: bool) -> Introduction {
 #[test]
 fn a_lone_node_waits_for_a_quorum_only_while_none_of_its_nodes_has_stood_down() {
     for has_stood_down in [false, true] {
-        let mut lone = Lineage::new(6, vec![5]);
-        (lone.origin.replaced.history, lone.origin.replaced.last_term) = (5, Term(4));
+        let lone = recovered();
         let without_leader = |obsolete| {
             let mut node = old_node(4, obsolete);
             node.store_state.quorum_serves = false;
@@ -179,8 +181,7 @@ fn a_lone_node_waits_for_a_quorum_only_while_none_of_its_nodes_has_stood_down() 
 #[test]
 fn a_verdict_on_a_copy_does_not_depose_the_quorum_that_the_node_meets_later() {
     for has_answered in [true, false] {
-        let mut lone = Lineage::new(6, vec![5]);
-        (lone.origin.replaced.history, lone.origin.replaced.last_term) = (5, Term(4));
+        let lone = recovered();
         lone.meet(2, "n2", &old_node(7, false), 0);
         tick(&lone, Stage::Alone, SECOND_PEER_MS);
         assert_eq!(lone.introduction().succeeds, [5]);
