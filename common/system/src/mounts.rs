@@ -5,7 +5,9 @@ use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+const DRBD_MAJOR: u32 = 147;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mount {
     /// The ids of the mount and of its parent mount.
     pub id: u64,
@@ -56,6 +58,31 @@ impl Mount {
     pub fn device(&self) -> u32 {
         self.major << 20 | self.minor
     }
+
+    pub fn is_drbd(&self) -> bool {
+        self.major == DRBD_MAJOR
+    }
+
+    /// Returns the location that appears at the mount point.
+    pub fn top(&self) -> Location {
+        Location(self.device(), self.root.clone())
+    }
+
+    /// Returns the location of a path in this mount, or `None` if the path is not below the mount point.
+    pub fn locate(&self, path: &Path) -> Option<Location> {
+        let below = path.strip_prefix(&self.point).ok()?;
+        Some(Location(self.device(), self.root.join(below)))
+    }
+}
+
+/// A place in a file system, wherever that is mounted: the device, and the path from its root.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Location(u32, PathBuf);
+
+impl Location {
+    pub fn contains(&self, other: &Self) -> bool {
+        self.0 == other.0 && other.1.starts_with(&self.1)
+    }
 }
 
 /// Returns the mounts in the order in which they were made, so that of several at one path the last is the topmost.
@@ -71,6 +98,17 @@ pub fn own() -> io::Result<Vec<Mount>> {
 /// Returns the mounts that the process with this directory in /proc sees.
 pub fn of(process: &Path) -> io::Result<Vec<Mount>> {
     Ok(parse(&std::fs::read(process.join("mountinfo"))?))
+}
+
+/// Returns the deepest mount that contains `path`, which must have no symbolic links.
+pub fn containing<'a>(path: &Path, table: &'a [Mount]) -> Option<&'a Mount> {
+    let above = table.iter().filter(|mount| path.starts_with(&mount.point));
+    above.max_by_key(|mount| mount.point.as_os_str().len())
+}
+
+/// Returns true if this process sees a mount at `path`, which must have no symbolic links.
+pub fn is_point(path: &Path) -> bool {
+    own().is_ok_and(|table| table.iter().any(|mount| mount.point == path))
 }
 
 /// Returns where the whole hierarchy of cgroup v2 is mounted.

@@ -6,7 +6,7 @@
 //! a use.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use holdfast_config::binds::{is_dead, resolve_parent};
 use holdfast_config::link_target;
 use holdfast_health::catalog::{Kind, Problem};
 use holdfast_system::escape;
-use holdfast_system::mounts::{self, Mount};
+use holdfast_system::mounts::{self, Location, Mount};
 use holdfast_system::processes::Process;
 use tokio::task::spawn_blocking;
 
@@ -26,14 +26,6 @@ const EVERY: Duration = Duration::from_secs(2);
 const ALL_EVERY_ROUNDS: u32 = 60;
 const NAMED_MAX: usize = 20;
 
-/// A device, and a path from the root of its file system.
-type Location = (u32, PathBuf);
-
-/// Returns the location of a path in this mount, or `None` if the path is not below the mount point.
-fn locate(mount: &Mount, path: &Path) -> Option<Location> {
-    Some((mount.device(), mount.root.join(path.strip_prefix(&mount.point).ok()?)))
-}
-
 fn parent<'a>(mount: &Mount, table: &'a [Mount]) -> Option<&'a Mount> {
     table
         .iter()
@@ -42,7 +34,7 @@ fn parent<'a>(mount: &Mount, table: &'a [Mount]) -> Option<&'a Mount> {
 
 /// Returns the location of the directory that a mount covers.
 fn covered_by(mount: &Mount, table: &[Mount]) -> Option<Location> {
-    locate(parent(mount, table)?, &mount.point)
+    parent(mount, table)?.locate(&mount.point)
 }
 
 #[derive(Default)]
@@ -84,7 +76,7 @@ impl Scanner {
         let inner = host
             .iter()
             .filter(|mount| own.iter().any(|bind| bind.id == mount.parent));
-        self.kept = inner.map(|mount| (mount.device(), mount.root.clone())).collect();
+        self.kept = inner.map(Mount::top).collect();
         self.host = host;
         self.own = own;
     }
@@ -121,7 +113,7 @@ impl Scanner {
                 return Some("a mount that has ended".to_owned());
             }
             let mount = self.host.iter().chain(&table).find(|mount| mount.id == file.mount)?;
-            self.local_use(&locate(mount, &file.path)?)
+            self.local_use(&mount.locate(&file.path)?)
         });
         let of_mount = |mount: &Mount| {
             let device = (mount.major, mount.minor);
@@ -134,7 +126,7 @@ impl Scanner {
             match mount.is_holdfast() {
                 true => (was_own && has_ended(device) && is_dead(&path()))
                     .then(|| format!("a mount at {} that has ended", escape::path(&mount.point))),
-                false => self.local_use(&locate(mount, &mount.point)?),
+                false => self.local_use(&mount.top()),
             }
         };
         let of_mounts = || {
@@ -148,8 +140,8 @@ impl Scanner {
     }
 
     /// Describes the covered directory that contains this location, unless that part is kept local on purpose.
-    fn local_use(&self, (device, path): &Location) -> Option<String> {
-        let contains = |top: &Location| top.0 == *device && path.starts_with(&top.1);
+    fn local_use(&self, location: &Location) -> Option<String> {
+        let contains = |top: &Location| top.contains(location);
         let (_, name) = self
             .covered
             .iter()
@@ -236,7 +228,8 @@ mod tests {
         let bind = "2 1 0:50 /pbx /pbx";
         let mut scanner = Scanner::default();
         scanner.follow(table(&[root, bind, "3 2 8:1 /pbx/doc /pbx/doc"]), &["/pbx".into()]);
-        let is_local = |path: &str| scanner.local_use(&(8 << 20 | 1, path.into())).is_some();
+        let disk = table(&[root]).remove(0);
+        let is_local = |path: &str| scanner.local_use(&disk.locate(path.as_ref()).unwrap()).is_some();
         assert!(is_local("/pbx/calls") && !is_local("/pbx/doc/core.xml") && !is_local("/pbx2"));
         for (rows, is_use) in [
             (&["9 1 0:49 /pbx /pbx", root][..], false),

@@ -155,7 +155,7 @@ impl Standalone<'_> {
             .context("opening its parent")?;
         let target = parent.join(path.file_name().unwrap_or_default());
         let device = parent.metadata()?.dev();
-        let is_volume = holdfast_cluster::server::mounts::containing(&path).is_some_and(|mount| mount.point == path);
+        let is_volume = holdfast_system::mounts::is_point(&path);
         Ok(match target.find()? {
             Some(found) if is_volume || found.dev() != device => {
                 (RootedPath::open_root(&path)?, RootedPath::open_root(&path)?.join(WORK))

@@ -1,4 +1,4 @@
-//! The files, directories, mounts and services that Holdfast itself keeps on the server, and the programs that it runs.
+//! The files, directories and services that Holdfast itself keeps on the server, and the programs that it runs.
 
 pub mod backup_key;
 pub mod file_copy;
@@ -6,7 +6,6 @@ pub mod files;
 pub mod left;
 pub mod local_changes;
 pub mod local_directories;
-pub mod mounts;
 pub mod old_data;
 pub mod paths;
 pub mod profiles;

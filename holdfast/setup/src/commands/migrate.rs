@@ -17,14 +17,14 @@ use holdfast_cluster::commands::screen::{Flags, Screen, ensure_session_survives}
 use holdfast_cluster::procedure::Ended;
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::old_data::aside;
-use holdfast_cluster::server::{mounts, shell_line};
+use holdfast_cluster::server::shell_line;
 use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::{question, target};
 use holdfast_config::binds::resolve_parent;
 use holdfast_config::{ClassRule, Config, Unit, defaults, edit, text};
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_system::escape;
-use holdfast_system::mounts::Mount;
+use holdfast_system::mounts::{self, Mount};
 
 use self::discovery::{Discovery, Questions};
 use crate::commands::init::{Placeholders, Profile, addresses, parse};
@@ -141,7 +141,7 @@ fn removal_command(directories: &[&PathBuf], may_use_pattern: bool) -> Vec<Strin
 fn old_data_advice(data: &Data) -> String {
     let kept: Vec<_> = data.directories().iter().map(|directory| aside(directory)).collect();
     // The advised command must not empty another volume, such as that of DRBD, so it leaves out links and mounts.
-    let mounts = holdfast_system::mounts::own();
+    let mounts = mounts::own();
     let is_plain = |path: &&PathBuf| {
         let has_no_mount = |all: &Vec<Mount>| all.iter().all(|mount| !mount.point.starts_with(path));
         path.is_dir() && !path.is_symlink() && mounts.as_ref().is_ok_and(has_no_mount)
@@ -265,12 +265,13 @@ impl Migrate {
         };
         say("The PBX is in the cluster.")?;
         say(&old_data_advice(data))?;
+        let table = mounts::own().unwrap_or_default();
         let mut volumes = data
             .directories()
             .iter()
-            .filter_map(|directory| mounts::containing(&aside(directory).canonicalize().ok()?));
-        if let Some(volume) = volumes.find(mounts::Mount::is_drbd) {
-            let kept = escape::path(volume.point);
+            .filter_map(|directory| mounts::containing(&aside(directory).canonicalize().ok()?, &table));
+        if let Some(volume) = volumes.find(|volume| volume.is_drbd()) {
+            let kept = escape::path(&volume.point);
             say(&format!(
                 "DRBD still holds it. To release it, run `umount {kept}` here, then `drbdadm down all` on each node."
             ))?;

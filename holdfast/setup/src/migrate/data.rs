@@ -8,13 +8,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use holdfast_cluster::server::local_directories::binds;
-use holdfast_cluster::server::mounts;
 use holdfast_cluster::server::old_data::{aside, is_occupied};
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Config, service_files};
 use holdfast_system::directories::create_like;
-use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
+use holdfast_system::{escape, mounts};
 use serde::{Deserialize, Serialize};
 
 use super::Facts;
@@ -145,11 +144,10 @@ impl Data {
             ),
             Self::Mounted(_) => format!("chattr -i {name}"),
         };
-        match mounts::containing(&aside(directory)) {
-            Some(volume) if volume.point == aside(directory) => {
-                format!("{release}; mkdir -p {name}; mount --rbind {kept} {name}")
-            }
-            _ => format!("{release}; mv -T {kept} {name}"),
+        if mounts::is_point(&aside(directory)) {
+            format!("{release}; mkdir -p {name}; mount --rbind {kept} {name}")
+        } else {
+            format!("{release}; mv -T {kept} {name}")
         }
     }
 }

@@ -18,7 +18,7 @@ pub(crate) fn warning(old: &OldPbx, future: &Config, directories: &[PathBuf]) ->
     let is_optional = |user: &User| {
         let mut optional = future.units.iter().filter(|unit| !unit.critical);
         optional
-            .any(|candidate| matches!(&candidate.control, UnitControl::Systemd { unit } if user.is_in_service(unit)))
+            .any(|candidate| matches!(&candidate.control, UnitControl::Systemd { unit } if user.groups.contains(unit)))
     };
     // If the operator has given `--stop`, the PBX's services are unknown, so any process that uses the data counts as a
     // part of the PBX.
@@ -42,7 +42,7 @@ pub(crate) fn warning(old: &OldPbx, future: &Config, directories: &[PathBuf]) ->
     for user in all.filter(|user| !is_optional(user)) {
         let mut files = user.process.written_local_files(&host);
         files.retain(|file| is_left_behind(file));
-        let place = user.container().map_or("", |_| ", inside its container");
+        let place = user.groups.container().map_or("", |_| ", inside its container");
         let line = |file| escape::printable(&format!("  {} ({}{place})", escape::path(file), user.program));
         lines.extend(examples(&files).into_iter().map(line));
     }

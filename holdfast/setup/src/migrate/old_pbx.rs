@@ -229,7 +229,7 @@ impl OldPbx {
         // With `--stop`, whatever uses the data is taken to be a part of the PBX.
         for directory in directories.iter().filter(|directory| directory.is_dir()) {
             for user in users::of(directory)? {
-                match (user.container(), user.service()) {
+                match (user.groups.container(), user.groups.service()) {
                     _ if self.includes(&user) => {}
                     (Some(id), _) => {
                         self.containers.push(id.to_owned());
@@ -349,10 +349,10 @@ impl OldPbx {
 
     /// Returns true if this process belongs to one of the PBX's containers or services.
     pub(super) fn includes(&self, user: &User) -> bool {
-        match user.container() {
+        match user.groups.container() {
             Some(id) => self.containers.iter().any(|own| id.starts_with(own)),
             None => self.services.iter().any(|service| {
-                user.is_in_service(service)
+                user.groups.contains(service)
                     || (service == FREEPBX && STARTED_BY_FWCONSOLE.iter().any(|name| user.program.starts_with(name)))
             }),
         }
@@ -387,8 +387,8 @@ impl OldPbx {
             // Each container is named once, however many of its processes use the directory.
             let mut named = Vec::<(Option<&str>, String)>::new();
             for user in others {
-                if user.container().is_none() || named.iter().all(|(id, _)| *id != user.container()) {
-                    named.push((user.container(), self.describe(user)));
+                if user.groups.container().is_none() || named.iter().all(|(id, _)| *id != user.groups.container()) {
+                    named.push((user.groups.container(), self.describe(user)));
                 }
             }
             if !named.is_empty() {
@@ -416,7 +416,7 @@ impl OldPbx {
     /// Names a process for the operator, with its container or service.
     fn describe(&self, user: &User) -> String {
         const FORMAT: &str = r#"--format={{.Name}} {{index .Config.Labels "com.docker.compose.project.config_files"}}"#;
-        match (user.container(), user.service()) {
+        match (user.groups.container(), user.groups.service()) {
             (Some(id), _) => match words_of(&command(&self.docker, ["inspect", FORMAT, id])).as_deref() {
                 Ok([name]) => format!("{user} in the container {}", name.trim_start_matches('/')),
                 Ok([name, file @ ..]) => {

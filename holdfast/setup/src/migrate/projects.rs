@@ -21,7 +21,7 @@ pub(crate) fn others(units: &[Unit], directories: &[PathBuf]) -> Result<BTreeMap
         containers.extend(
             users::of(directory)?
                 .iter()
-                .filter_map(|user| user.container().map(str::to_owned)),
+                .filter_map(|user| user.groups.container().map(str::to_owned)),
         );
     }
     let mut docker = vec!["docker".to_owned()];

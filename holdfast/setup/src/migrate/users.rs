@@ -10,15 +10,15 @@ use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
 use anyhow::{Context as _, Result};
-use holdfast_cluster::server::mounts::{self, Mount};
 use holdfast_system::escape;
+use holdfast_system::mounts::{self, Location, Mount};
 use holdfast_system::processes::{Cgroups, Process};
 
 /// A process that uses a directory. It is not a user account.
 pub(crate) struct User {
     pub program: String,
     pub process: Process,
-    groups: Cgroups,
+    pub groups: Cgroups,
 }
 
 impl User {
@@ -28,18 +28,6 @@ impl User {
             groups: process.cgroups(),
             process,
         }
-    }
-
-    pub(crate) fn is_in_service(&self, service: &str) -> bool {
-        self.groups.contains(service)
-    }
-
-    pub(crate) fn service(&self) -> Option<&str> {
-        self.groups.service()
-    }
-
-    pub(crate) fn container(&self) -> Option<&str> {
-        self.groups.container()
     }
 }
 
@@ -54,73 +42,48 @@ impl fmt::Display for User {
     }
 }
 
-/// A location in a file system, wherever that is mounted: the device, and the path from its root.
-#[derive(Debug, PartialEq)]
-struct Location<'a> {
-    device: &'a str,
-    path: PathBuf,
-}
-
-impl<'a> Location<'a> {
-    /// Finds the location of a path from the deepest mount in `table` that contains it.
-    fn of(path: &Path, table: &'a [Mount]) -> Option<Self> {
-        let above = table.iter().filter(|mount| path.starts_with(&mount.point));
-        let mount = above.max_by_key(|mount| mount.point.as_os_str().len())?;
-        Some(Self {
-            device: &mount.device,
-            path: mount.root.join(path.strip_prefix(&mount.point).ok()?),
-        })
-    }
-
-    /// Returns the location that appears at a mount's mount point.
-    fn shown_by(mount: &'a Mount) -> Self {
-        Self {
-            device: &mount.device,
-            path: mount.root.clone(),
-        }
-    }
+fn locate(path: &Path, table: &[Mount]) -> Option<Location> {
+    mounts::containing(path, table)?.locate(path)
 }
 
 /// The locations that make up a directory tree, by which it can be recognized in any mount namespace.
-struct Tree<'a> {
+struct Tree {
     /// The directory, and the volumes that are mounted in it.
-    tops: Vec<Location<'a>>,
+    tops: Vec<Location>,
     /// The directories above the directory.
-    parents: Vec<Location<'a>>,
+    parents: Vec<Location>,
 }
 
-impl<'a> Tree<'a> {
-    fn new(directory: &Path, host: &'a [Mount]) -> Self {
+impl Tree {
+    fn new(directory: &Path, host: &[Mount]) -> Self {
         let volumes = host.iter().filter(|mount| mount.point.starts_with(directory));
         Self {
-            tops: Location::of(directory, host)
+            tops: locate(directory, host)
                 .into_iter()
-                .chain(volumes.map(Location::shown_by))
+                .chain(volumes.map(Mount::top))
                 .collect(),
             parents: directory
                 .ancestors()
                 .skip(1)
-                .filter_map(|parent| Location::of(parent, host))
+                .filter_map(|parent| locate(parent, host))
                 .collect(),
         }
     }
 
-    fn contains(&self, location: &Location<'_>) -> bool {
-        self.tops
-            .iter()
-            .any(|top| top.device == location.device && location.path.starts_with(&top.path))
+    fn contains(&self, location: &Location) -> bool {
+        self.tops.iter().any(|top| top.contains(location))
     }
 
     /// Returns true if this mount table has a part of the tree mounted, other than below a mount of one of its parents.
     fn is_mounted_in(&self, table: &[Mount]) -> bool {
         let views: Vec<_> = table
             .iter()
-            .filter(|mount| self.parents.contains(&Location::shown_by(mount)))
+            .filter(|mount| self.parents.contains(&mount.top()))
             .collect();
         let is_only_seen = |mount: &Mount| views.iter().any(|view| mount.point.starts_with(&view.point));
         table
             .iter()
-            .any(|mount| self.contains(&Location::shown_by(mount)) && !is_only_seen(mount))
+            .any(|mount| self.contains(&mount.top()) && !is_only_seen(mount))
     }
 }
 
@@ -129,16 +92,16 @@ fn has_gone(error: &io::Error) -> bool {
     error.kind() == ErrorKind::NotFound || matches!(error.raw_os_error(), Some(libc::ESRCH | libc::EINVAL))
 }
 
-/// Returns the process with this directory in /proc if it uses the tree. `host` is this server's mount table.
-fn examine(process: &Path, tree: &Tree<'_>, host: &[Mount]) -> io::Result<Option<User>> {
-    let table = mounts::read(process)?;
+/// Returns the process if it uses the tree. `host` is this server's mount table.
+fn examine(process: &Process, tree: &Tree, host: &[Mount]) -> io::Result<Option<User>> {
+    let table = mounts::of(&process.0)?;
     // If a process has only changed its root and shares our mount namespace, /proc shows its paths relative to our
     // root. They are then looked up in our mount table.
-    let shares_mounts = Process(process.to_owned()).shares_mounts()?;
+    let shares_mounts = process.shares_mounts()?;
     let mut is_user = !shares_mounts && tree.is_mounted_in(&table);
-    for descriptor in fs::read_dir(process.join("fd"))? {
+    for descriptor in fs::read_dir(process.0.join("fd"))? {
         let writes = |link: PathBuf| -> io::Result<bool> {
-            let location = Location::of(&fs::read_link(&link)?, if shares_mounts { host } else { &table });
+            let location = locate(&fs::read_link(&link)?, if shares_mounts { host } else { &table });
             // The link's own mode tells how the file was opened.
             Ok(location.is_some_and(|location| tree.contains(&location))
                 && link.symlink_metadata()?.mode() & 0o200 != 0)
@@ -147,7 +110,7 @@ fn examine(process: &Path, tree: &Tree<'_>, host: &[Mount]) -> io::Result<Option
     }
     // A process that has just ended has no name.
     Ok(is_user
-        .then(|| User::new(Process(process.to_owned())))
+        .then(|| User::new(process.clone()))
         .filter(|user| !user.program.is_empty()))
 }
 
@@ -155,14 +118,14 @@ fn examine(process: &Path, tree: &Tree<'_>, host: &[Mount]) -> io::Result<Option
 pub(crate) fn of(directory: &Path) -> Result<Vec<User>> {
     let reading = |path: &Path| format!("reading {}", escape::path(path));
     let directory = directory.canonicalize().with_context(|| reading(directory))?;
-    let host = mounts::read(Path::new("/proc/self")).context("reading /proc/self/mountinfo")?;
+    let host = mounts::own().context("reading /proc/self/mountinfo")?;
     let tree = Tree::new(&directory, &host);
     let mut found = Vec::new();
     // The init process has no data open, and may have more privileges than root.
-    for process in mounts::processes().filter(|process| !process.ends_with("1")) {
+    for process in Process::all().filter(|process| process.id() != "1") {
         match examine(&process, &tree, &host) {
             Err(error) if has_gone(&error) => {}
-            user => found.extend(user.with_context(|| reading(&process))?),
+            user => found.extend(user.with_context(|| reading(&process.0))?),
         }
     }
     Ok(found)
@@ -172,35 +135,40 @@ pub(crate) fn of(directory: &Path) -> Result<Vec<User>> {
 mod tests {
     use super::*;
 
-    fn table(rows: &[(&str, &str, &str)]) -> Vec<Mount> {
-        let mount = |&(device, root, point): &(&str, &str, &str)| Mount {
-            device: device.into(),
+    const ROOT: u32 = 1;
+    const VOLUME: u32 = 2;
+    const IMAGE: u32 = 3;
+
+    fn table(rows: &[(u32, &str, &str)]) -> Vec<Mount> {
+        let mount = |&(minor, root, point): &(u32, &str, &str)| Mount {
+            minor,
             root: root.into(),
             point: point.into(),
+            ..Mount::default()
         };
         rows.iter().map(mount).collect()
     }
 
     #[test]
     fn only_a_mount_of_the_data_itself_is_a_use() {
-        let host = table(&[("root", "/", "/"), ("volume", "/", "/var/lib/pbx")]);
+        let host = table(&[(ROOT, "/", "/"), (VOLUME, "/", "/var/lib/pbx")]);
         let tree = Tree::new(Path::new("/var/lib/pbx"), &host);
-        let image = ("image", "/", "/");
-        let whole = ("root", "/", "/host");
+        let image = (IMAGE, "/", "/");
+        let whole = (ROOT, "/", "/host");
         for (rows, is_use) in [
-            (vec![image, whole, ("volume", "/", "/host/var/lib/pbx")], false),
+            (vec![image, whole, (VOLUME, "/", "/host/var/lib/pbx")], false),
             (
-                vec![image, ("root", "/var", "/var"), ("volume", "/", "/var/lib/pbx")],
+                vec![image, (ROOT, "/var", "/var"), (VOLUME, "/", "/var/lib/pbx")],
                 false,
             ),
-            (vec![image, ("volume", "/", "/var/lib/pbx")], true),
-            (vec![image, whole, ("volume", "/im", "/data")], true),
+            (vec![image, (VOLUME, "/", "/var/lib/pbx")], true),
+            (vec![image, whole, (VOLUME, "/im", "/data")], true),
         ] {
             assert_eq!(tree.is_mounted_in(&table(&rows)), is_use, "{rows:?}");
         }
         // A container's own directory of the same name is another location.
         let own = table(&[image]);
-        assert!(!tree.contains(&Location::of(Path::new("/var/lib/pbx/file"), &own).unwrap()));
+        assert!(!tree.contains(&locate(Path::new("/var/lib/pbx/file"), &own).unwrap()));
     }
 
     #[test]

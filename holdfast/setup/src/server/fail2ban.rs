@@ -15,10 +15,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_cluster::server::{is_in_servers_network, mounts, output, shares_network};
+use holdfast_cluster::server::{is_in_servers_network, output, shares_network};
 use holdfast_config::{Config, Vip, atomic_file};
 use holdfast_health::status::words;
 use holdfast_system::directories::entries;
+use holdfast_system::processes::Process;
 use holdfast_system::safe_path::RootedPath;
 use holdfast_system::{escape, systemctl};
 
@@ -170,7 +171,7 @@ impl Fail2ban {
     /// Returns `None` if fail2ban is not installed. This starts no program.
     pub fn find() -> Option<Self> {
         holdfast_config::preflight::files::find_program(CLIENT)?;
-        let running = mounts::processes().find_map(|process| Some((settings_of(&process)?, Some(process))));
+        let running = Process::all().find_map(|Process(process)| Some((settings_of(&process)?, Some(process))));
         let (directory, process) = running.or_else(|| is_in_servers_network().then(|| (DIRECTORY.into(), None)))?;
         let files = entries(&directory).chain(entries(&directory.join("jail.d")));
         let settings = files.filter(|it| {

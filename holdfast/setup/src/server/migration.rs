@@ -7,19 +7,19 @@
 //! move it to `DIRECTORY.before-holdfast`.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_cluster::server::local_directories::{self, binds};
 use holdfast_cluster::server::old_data::{aside, is_occupied, is_vacated, set_aside};
-use holdfast_cluster::server::{files, mounts, profiles, services};
+use holdfast_cluster::server::{files, profiles, services};
 use holdfast_config::{Config, Unit, UnitControl, assignments, edit, preflight, text};
 use holdfast_fuse_mount::occupant;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_proto::software::ImageRequest;
 use holdfast_system::directories::entries;
-use holdfast_system::escape;
+use holdfast_system::processes::Process;
+use holdfast_system::{escape, mounts};
 
 use super::comparison;
 use crate::server::preflight::network::{find_vip_interface, interface_with};
@@ -212,10 +212,11 @@ fn obstacles(running: &Config, future: &Config, awaits_prerequisites: bool) -> R
     let (name, kept) = (escape::path(directory), escape::path(aside(directory)));
     let mut found = Vec::new();
 
+    let table = mounts::own().unwrap_or_default();
     if let Some(volume) =
-        mounts::containing(directory).filter(|it| it.is_drbd() && !(runs_pbx && it.point == *directory))
+        mounts::containing(directory, &table).filter(|it| it.is_drbd() && !(runs_pbx && it.point == *directory))
     {
-        let point = escape::path(volume.point);
+        let point = escape::path(&volume.point);
         found.push(format!(
             "DRBD holds {point}. If the PBX uses it, migrate that directory on that node. Otherwise run \
              `umount {point} && drbdadm secondary all` there"
@@ -279,7 +280,7 @@ fn obstacles(running: &Config, future: &Config, awaits_prerequisites: bool) -> R
 /// these until the operator confirms the cut-over.
 fn old_managers(directories: &[PathBuf]) -> Result<Vec<String>> {
     let mut found = Vec::new();
-    if mounts::processes().any(|process| fs::read(process.join("comm")).is_ok_and(|name| name == b"pacemakerd\n")) {
+    if Process::all().any(|process| process.program() == "pacemakerd") {
         found.push(
             "Pacemaker is running and would restart the PBX. Run `crm_attribute --name maintenance-mode --update true` \
              once, then `systemctl disable --now pacemaker corosync` on each node. The PBX keeps running"

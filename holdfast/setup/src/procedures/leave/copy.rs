@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use holdfast_cluster::Observer;
 use holdfast_cluster::server::local_directories::binds;
-use holdfast_cluster::server::mounts;
 use holdfast_config::preflight::files::existing_ancestor;
 use holdfast_config::{Config, link_target};
 use holdfast_health::status::words;
 use holdfast_system::escape;
+use holdfast_system::mounts::{self, Mount};
 use holdfast_system::safe_path::RootedPath;
 use serde::{Deserialize, Serialize};
 
@@ -57,9 +57,7 @@ impl LocalCopy {
             .transpose()?;
         let kept = config.units.iter().flat_map(|unit| unit.keep_local.clone());
         let this = Self {
-            kept_local: kept
-                .filter(|path| mounts::containing(path).is_some_and(|mount| mount.point == *path))
-                .collect(),
+            kept_local: kept.filter(|path| mounts::is_point(path)).collect(),
             mount: config.mount.path.clone(),
             directories: Self::directories_of(config),
             to,
@@ -116,9 +114,8 @@ impl LocalCopy {
         let mut counted = 0;
         let mut too_deep = None;
         found.extend(self.to.as_deref().and_then(why_unsuitable));
-        let own = mounts::containing(&self.mount)
-            .map(|mount| mount.device)
-            .unwrap_or_default();
+        let table = mounts::own().unwrap_or_default();
+        let own = mounts::containing(&self.mount, &table).map(Mount::device);
         for directory in self.all() {
             let target = self.target(directory);
             if target.symlink_metadata().is_ok() {
@@ -127,8 +124,10 @@ impl LocalCopy {
                     escape::path(&target)
                 ));
             }
-            for other in mounts::of("/proc/self".as_ref()).iter().filter(|mount| {
-                mount.point.starts_with(directory) && mount.device != own && !self.kept_local.contains(&mount.point)
+            for other in table.iter().filter(|mount| {
+                mount.point.starts_with(directory)
+                    && Some(mount.device()) != own
+                    && !self.kept_local.contains(&mount.point)
             }) {
                 found.push(format!(
                     "another volume is mounted on {}. Unmount it",

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use holdfast_cluster::server::{left, mounts};
+use holdfast_cluster::server::left;
 use holdfast_config::Config;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::mount::{MountFlags, mount_remount};
@@ -39,7 +39,7 @@ impl Drop for ReadOnly {
 /// Returns true if something is mounted at this path, and is read-only.
 pub(super) fn is_read_only(mount: &Path) -> bool {
     let point = holdfast_config::binds::resolve_parent(mount);
-    mounts::containing(&point).is_some_and(|found| found.point == point)
+    holdfast_system::mounts::is_point(&point)
         && statvfs(mount).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
