@@ -61,6 +61,7 @@ mod tests {
         assert!(!same_network(ip("10.0.0.130"), 0, ip("fd00::1")));
         assert!(same_network(ip("10.0.0.130"), 0, ip("192.168.0.1")));
         assert!(same_network(ip("fd00::1"), 64, ip("fd00::2")));
+        assert!(!same_network(ip("fd00::1"), 64, ip("fd01::1")));
         assert!(same_network(ip("fd00::1"), 0, ip("fe00::2")));
     }
 

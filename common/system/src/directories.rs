@@ -15,6 +15,12 @@ pub fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
         .map(|entry| entry.path())
 }
 
+/// Returns true for a path in the directories that are meant for packages.
+pub fn is_in_system(path: &Path) -> bool {
+    let is_below = |top: &&str| path.starts_with(top);
+    ["/bin", "/lib", "/sbin", "/usr"].iter().any(is_below) && !is_below(&"/usr/local")
+}
+
 /// Creates `copy` and the missing directories above it. Each gets the owner and the mode of the directory that lies as
 /// far above `original`. Where that does not exist, it belongs to root and everybody may enter it.
 pub fn create_like(copy: &RootedPath, original: &Path) -> io::Result<()> {

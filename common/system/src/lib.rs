@@ -2,6 +2,7 @@
 //! clocks and the log. Nothing here knows Holdfast's configuration.
 
 pub mod accounts;
+pub mod checksum;
 pub mod clock;
 pub mod directories;
 pub mod docker;

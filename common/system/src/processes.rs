@@ -10,7 +10,7 @@ use procfs::process::{Stat, Status};
 use rustix::fs::{AtFlags, CWD, FileType, OFlags, StatxFlags};
 
 use crate::mounts::{self, Mount};
-use crate::transient;
+use crate::{directories, transient};
 
 /// These file systems keep nothing through a reboot, are shared between servers, or are Holdfast's own.
 const NOT_LOCAL: [&str; 18] = [
@@ -114,9 +114,13 @@ impl Process {
         Ok(fs::read_link(self.0.join("ns/mnt"))? == fs::read_link("/proc/self/ns/mnt")?)
     }
 
+    /// Returns the links in the process's directory `fd`.
+    pub fn descriptors(&self) -> impl Iterator<Item = PathBuf> + use<> {
+        directories::entries(&self.0.join("fd"))
+    }
+
     pub fn open_files(&self) -> impl Iterator<Item = OpenFile> + use<> {
-        let descriptors = fs::read_dir(self.0.join("fd")).into_iter().flatten().flatten();
-        let links = descriptors.map(|entry| entry.path()).chain([self.0.join("cwd")]);
+        let links = self.descriptors().chain([self.0.join("cwd")]);
         links.filter_map(OpenFile::behind)
     }
 

@@ -59,17 +59,7 @@ pub(crate) fn icmpv6_checksum(from: Ipv6Addr, to: Ipv6Addr, message: &[u8]) -> u
         message,
     ]
     .concat();
-    checksum(&pseudo)
-}
-
-/// The Internet checksum of RFC 1071.
-pub(crate) fn checksum(bytes: &[u8]) -> u16 {
-    let sum: u32 = bytes
-        .chunks(2)
-        .map(|pair| u32::from(pair[0]) << 8 | pair.get(1).map_or(0, |low| u32::from(*low)))
-        .sum();
-    let folded = (sum & 0xffff) + (sum >> 16);
-    !((folded & 0xffff) + (folded >> 16)) as u16
+    holdfast_system::checksum::of(&pseudo)
 }
 
 /// Returns the multicast group to which solicitations for this address go, and the group's MAC address.

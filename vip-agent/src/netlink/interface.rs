@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
+use holdfast_config::{is_routed, same_network};
 use holdfast_system::interfaces::{Carrier, Link, address_of, carrier_of, choose, default_route};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 
-use super::lookup::bounds;
 use super::{Netlink, list, with_deadline};
 use crate::error::{Error, Result};
 
@@ -92,7 +92,7 @@ impl Netlink {
     /// address in the VIP's network. A routed VIP has no network of its own, and uses the interface of the default
     /// route.
     pub(super) async fn configured_attachment(&self, links: &[LinkMessage]) -> Result<Attachment> {
-        if self.wanted_interface.is_none() && holdfast_config::is_routed(self.vip, self.prefix) {
+        if self.wanted_interface.is_none() && is_routed(self.vip, self.prefix) {
             let index = with_deadline(
                 "looking up the default route",
                 default_route(&self.handle, self.vip.is_ipv6()),
@@ -140,7 +140,7 @@ impl Netlink {
 
     /// Returns true for another address in the VIP's network.
     pub(super) fn is_neighbour(&self, address: IpAddr) -> bool {
-        address != self.vip && same_network(address, self.vip, self.prefix)
+        address != self.vip && same_network(self.vip, self.prefix, address)
     }
 }
 
@@ -190,24 +190,4 @@ pub(super) fn controller_of(link: &LinkMessage) -> Option<u32> {
         LinkAttribute::Controller(index) => Some(*index),
         _ => None,
     })
-}
-
-pub(super) fn same_network(one: IpAddr, other: IpAddr, prefix: u8) -> bool {
-    bounds(one, prefix) == bounds(other, prefix)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn networks_are_compared_by_their_prefix() {
-        let same = |one: &str, other: &str, prefix| same_network(one.parse().unwrap(), other.parse().unwrap(), prefix);
-        assert!(same("10.0.1.1", "10.0.1.200", 24));
-        assert!(!same("10.0.1.1", "10.0.2.1", 24));
-        assert!(same("10.0.1.1", "192.168.0.1", 0));
-        assert!(same("fd00::1", "fd00::ffff:1", 64));
-        assert!(!same("fd00::1", "fd01::1", 64));
-        assert!(!same("10.0.1.1", "fd00::1", 0));
-    }
 }

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
+use holdfast_config::same_network;
 use rtnetlink::packet_core::Parseable as _;
 use rtnetlink::packet_route::route::RouteMessage;
 
-use super::interface::same_network;
 use super::route::{LOCAL, MAIN, PROTOCOL};
 use super::{Netlink, bytes_at, dump};
 use crate::error::{Error, Result};
@@ -149,7 +149,7 @@ impl Listing {
         if route.is_ours
             || route
                 .destination
-                .is_none_or(|destination| same_network(destination, vip, route.prefix))
+                .is_none_or(|destination| same_network(vip, route.prefix, destination))
         {
             true
         } else if route.is_unicast && route.interface.is_none_or(|index| interfaces.contains(&index)) {

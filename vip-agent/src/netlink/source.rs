@@ -62,6 +62,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use futures::StreamExt as _;
+use holdfast_config::same_network;
 use rtnetlink::IpVersion;
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::route::{
@@ -72,7 +73,6 @@ use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use tracing::warn;
 
 use super::address::{address_of, host_prefix};
-use super::interface::same_network;
 use super::listing::{COPIED_MAX, Listing};
 use super::lookup::bounds;
 use super::route::{
@@ -271,7 +271,7 @@ impl Netlink {
                 let is_suppressed = |suppressed: &Vec<u32>| suppressed.contains(&prefix.into());
                 self.vip.is_ipv4()
                     && prefix <= length
-                    && destination.is_none_or(|destination| same_network(destination, network, prefix))
+                    && destination.is_none_or(|destination| same_network(network, prefix, destination))
                     && tables.get(&table).is_some_and(|suppressed| !is_suppressed(suppressed))
             })
             .collect();
@@ -308,11 +308,11 @@ impl Netlink {
     }
 
     fn is_in_network_of_a_vip(&self, address: IpAddr) -> bool {
-        same_network(address, self.vip, self.prefix)
+        same_network(self.vip, self.prefix, address)
             || self
                 .siblings
                 .iter()
-                .any(|sibling| same_network(address, sibling.address, sibling.prefix))
+                .any(|sibling| same_network(sibling.address, sibling.prefix, address))
     }
 
     /// Returns the scope for the copies of `vip` outside the main table, and for its addresses with a peer.
@@ -393,7 +393,7 @@ impl Netlink {
     fn source_towards(&self, next_hop: Option<IpAddr>, link: &Attachment) -> IpAddr {
         let competes =
             |vip: &&Sibling| vip.interface == Some(link.interface.index) && vip.address.is_ipv4() == self.vip.is_ipv4();
-        let is_near = |vip: &&Sibling| next_hop.is_some_and(|hop| same_network(hop, vip.address, vip.prefix));
+        let is_near = |vip: &&Sibling| next_hop.is_some_and(|hop| same_network(vip.address, vip.prefix, hop));
         let mut competing = self.siblings.iter().filter(competes);
         let source = competing.clone().find(is_near).or_else(|| competing.next());
         source.map_or(self.vip, |source| source.address)
@@ -409,7 +409,7 @@ impl Netlink {
         }
         let covers = |route: &&RouteMessage| {
             let (length, destination, ..) = selector(route);
-            let matches = |address| same_network(address, self.vip, length);
+            let matches = |address| same_network(self.vip, length, address);
             !is_ours(route)
                 && table(route) == MAIN
                 && length <= self.prefix

@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use holdfast_config::same_network;
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteType};
 use vip_agent_core::reach::{Gateway, Route, Routes};
 
 use super::address::{address_of, host_prefix};
-use super::interface::{attachment_of, controller_of, interface_of, same_network};
+use super::interface::{attachment_of, controller_of, interface_of};
 use super::lookup::bounds;
 use super::route::{MAIN, ip_of, is_link_local, is_ours, leaves_by, metric, output_interface, selector, table};
 use super::{Attachment, Interface, Netlink};
@@ -58,7 +59,7 @@ pub(crate) async fn survey(vips: &[Netlink]) -> Result<Survey> {
             .iter()
             .filter(|message| message.header.index == gateway.interface);
         let source = on_interface.find_map(|message| {
-            address_of(message).filter(|own| same_network(*own, gateway.address, message.header.prefix_len))
+            address_of(message).filter(|own| same_network(gateway.address, message.header.prefix_len, *own))
         });
         if let Some(attachment) = attachment_of(&links, gateway.interface) {
             survey.gateways.insert(*gateway, (attachment, source));

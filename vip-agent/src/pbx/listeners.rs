@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,19 +103,15 @@ fn read_sockets() -> Sockets {
 /// Returns the inodes of the sockets that these processes have open. Reading the links in `/proc/PID/fd` does not touch
 /// the files, so a mount that hangs does no harm.
 pub(super) fn socket_inodes(processes: &[Process]) -> BTreeSet<u64> {
-    let descriptors = processes
-        .iter()
-        .filter_map(|process| fs::read_dir(process.0.join("fd")).ok())
-        .flatten()
-        .flatten();
-    let inode = |entry: fs::DirEntry| {
-        fs::read_link(entry.path())
-            .ok()?
+    let inode = |link: PathBuf| {
+        let target = fs::read_link(link).ok()?;
+        target
             .to_str()?
             .strip_prefix("socket:[")?
             .strip_suffix(']')?
             .parse()
             .ok()
     };
+    let descriptors = processes.iter().flat_map(Process::descriptors);
     descriptors.filter_map(inode).collect()
 }

@@ -16,7 +16,7 @@ mod rooted;
 mod tests;
 mod walk;
 
-pub use node::Node;
+pub use node::{Node, path_of};
 pub use resolve::resolve;
 pub use rooted::{Entries, RootedPath, unless_missing};
 pub use walk::{TooDeep, Walk, is_too_deep, walk};

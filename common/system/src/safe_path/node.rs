@@ -17,7 +17,7 @@ const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 pub struct Node(pub(crate) File);
 
 /// Most calls refuse an `O_PATH` descriptor. This path leads to the descriptor's inode, and no further.
-pub(crate) fn path_of(descriptor: &impl AsFd) -> PathBuf {
+pub fn path_of(descriptor: &impl AsFd) -> PathBuf {
     format!("/proc/self/fd/{}", descriptor.as_fd().as_raw_fd()).into()
 }
 

@@ -65,3 +65,8 @@ pub fn run(words: &[impl AsRef<str>]) -> anyhow::Result<()> {
 pub fn output(words: &[impl AsRef<str>]) -> anyhow::Result<String> {
     Ok(Program::from_words(words, Limit::Total(ANSWER_WITHIN)).output()?)
 }
+
+/// Runs a program like `run`, and returns its output split at whitespace.
+pub fn words_of(words: &[impl AsRef<str>]) -> anyhow::Result<Vec<String>> {
+    Ok(output(words)?.split_whitespace().map(str::to_owned).collect())
+}

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use holdfast_config::service_files::{self, ServiceFile};
 use holdfast_config::{Unit, UnitControl, atomic_file};
-use holdfast_system::{escape, systemctl};
+use holdfast_system::escape;
+use holdfast_system::systemctl::{self, properties};
 
 use crate::server::files::SYSTEMD;
 
@@ -24,11 +25,6 @@ const END_ASTERISK: &str = "\
 ExecStartPre=-/usr/bin/pkill -KILL --ns 1 --nslist pid --exact safe_asterisk|asterisk
 ExecStopPost=-/usr/bin/pkill -KILL --ns 1 --nslist pid --exact safe_asterisk|asterisk
 ";
-
-/// Returns these properties of a systemd unit, as words.
-pub fn properties(unit: &str, names: &str) -> Result<Vec<String>> {
-    Ok(systemctl::properties(unit, names)?)
-}
 
 pub fn exists(unit: &str) -> bool {
     properties(unit, "LoadState").is_ok_and(|state| state == ["loaded"])

@@ -84,8 +84,8 @@ impl Pinger {
         let mut request = vec![0; (size as usize).saturating_sub(header_bytes).max(8)];
         request[0] = request_type;
         request[4..8].copy_from_slice(&tag);
-        // For IPv6, the kernel replaces this checksum.
-        let sum = checksum(&request[..8]);
+        // The zeros that follow the header do not change the checksum. For IPv6, the kernel replaces it.
+        let sum = holdfast_system::checksum::of(&request[..8]);
         request[2..4].copy_from_slice(&sum.to_be_bytes());
         if rustix::net::send(&self.socket, &request, SendFlags::empty()).is_err() {
             return false;
@@ -106,17 +106,6 @@ impl Pinger {
         }
         false
     }
-}
-
-/// The Internet checksum (RFC 1071). The zeros that follow the header do not change it.
-fn checksum(header: &[u8]) -> u16 {
-    let words = header
-        .chunks_exact(2)
-        .map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
-    !words.fold(0, |sum: u16, word| {
-        let (sum, carry) = sum.overflowing_add(word);
-        sum + u16::from(carry)
-    })
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use holdfast_config::{Config, Unit, UnitControl};
+use holdfast_system::directories::entries;
 use holdfast_system::processes::Process;
 use holdfast_system::systemctl;
 use rustix::process::Pid;
@@ -45,12 +46,8 @@ fn cores(thread: Option<Pid>) -> BTreeSet<usize> {
 
 /// Returns true if the process's real-time threads together may run on every core that this program may use.
 fn can_take_all_cores(process: &Process) -> bool {
-    let threads = std::fs::read_dir(process.0.join("task"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let real_time = threads
-        .filter_map(|entry| Process(entry.path()).stat())
+    let real_time = entries(&process.0.join("task"))
+        .filter_map(|thread| Process(thread).stat())
         .filter(|thread| thread.policy.is_some_and(|policy| REAL_TIME.contains(&policy)));
     let ids = real_time.filter_map(|thread| Pid::from_raw(thread.pid));
     let taken: BTreeSet<_> = ids.flat_map(|id| cores(Some(id))).collect();

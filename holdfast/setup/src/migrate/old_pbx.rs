@@ -10,13 +10,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_cluster::server::services::{self, FREEPBX, properties, with_triggers};
-use holdfast_cluster::server::{ANSWER_WITHIN, output, run};
+use holdfast_cluster::server::services::{self, FREEPBX, with_triggers};
+use holdfast_cluster::server::{ANSWER_WITHIN, output, run, words_of};
 use holdfast_config::{Compose, Unit, UnitControl};
 use holdfast_health::status::words;
 use holdfast_proto::setup::Image;
 use holdfast_system::program::Output;
-use holdfast_system::{Limit, Program, docker, escape, systemctl};
+use holdfast_system::systemctl::{self, properties};
+use holdfast_system::{Limit, Program, docker, escape};
 use serde::{Deserialize, Serialize};
 
 use super::users::{self, User};
@@ -47,11 +48,6 @@ pub(crate) fn run_within(words: &[String], within: Duration) -> Result<()> {
 pub(crate) fn command(first: &[impl AsRef<str>], rest: impl IntoIterator<Item = impl AsRef<str>>) -> Command {
     let rest = rest.into_iter().map(|word| word.as_ref().to_owned());
     first.iter().map(|word| word.as_ref().to_owned()).chain(rest).collect()
-}
-
-/// Runs a command, and returns its output split at whitespace.
-pub(crate) fn words_of(words: &[impl AsRef<str>]) -> Result<Vec<String>> {
-    Ok(output(words)?.split_whitespace().map(str::to_owned).collect())
 }
 
 /// Returns the commands that stop the units, the last unit first.

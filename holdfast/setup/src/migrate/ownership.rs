@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path};
 
-use holdfast_cluster::server::services::{self, properties};
+use holdfast_cluster::server::services;
 use holdfast_config::Unit;
 use holdfast_config::preflight::files::existing_ancestor;
 use holdfast_system::accounts::Account;
 use holdfast_system::processes::Process;
+use holdfast_system::systemctl::properties;
 
 /// Returns the ids of the users other than root as which the units' services run. `named` has the users that the
 /// profile lists. If it lists any, the running processes do not count, because a PBX may choose its user by a setting

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use holdfast_cluster::server::output;
+use holdfast_cluster::server::{output, words_of};
 use holdfast_config::{Unit, UnitControl};
 use toml::Value;
 
-use super::old_pbx::{command, compose_words, words_of};
+use super::old_pbx::{command, compose_words};
 use super::users;
 use crate::server::comparison::with_engine;
 

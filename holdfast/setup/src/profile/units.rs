@@ -31,11 +31,11 @@ pub(super) fn assume_installed(patterns: &[&str]) -> Result<Option<String>> {
 /// matches several.
 pub(crate) fn find_service(patterns: &[&str]) -> Result<Option<String>> {
     let runs = |name: &str| {
-        Ok(services::properties(name, "ActiveState")?
+        Ok(systemctl::properties(name, "ActiveState")?
             .iter()
             .any(|state| ["active", "activating", "reloading", "refreshing"].contains(&state.as_str())))
     };
-    let is_enabled = |name: &str| Ok(services::exists(name) && !services::properties(name, "WantedBy")?.is_empty());
+    let is_enabled = |name: &str| Ok(services::exists(name) && !systemctl::properties(name, "WantedBy")?.is_empty());
     for is_used in [&runs as &dyn Fn(&str) -> Result<bool>, &is_enabled] {
         for pattern in patterns {
             let listed = systemctl::run(&["list-units", "--all", "--plain", "--no-legend", "--", pattern])?;

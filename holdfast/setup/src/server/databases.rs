@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use holdfast_cluster::server::local_directories::list;
-use holdfast_cluster::server::output;
-use holdfast_cluster::server::services::{self, properties};
+use holdfast_cluster::server::{output, services};
 use holdfast_config::{Config, assignments};
 use holdfast_system::directories::entries;
 use holdfast_system::escape;
 use holdfast_system::processes::Process;
+use holdfast_system::systemctl::properties;
 
 use crate::paths::replicated_directories;
 

@@ -31,9 +31,6 @@ impl LastHeard {
 
     /// Removes the file. Call this when there is a leader again.
     pub fn forget(store: &Path) -> io::Result<()> {
-        match std::fs::remove_file(path(store)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        holdfast_system::safe_path::unless_missing(std::fs::remove_file(path(store))).map(drop)
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use holdfast_cluster::server::file_copy::tree;
 use holdfast_cluster::server::old_data::aside;
-use holdfast_cluster::server::{output, run};
+use holdfast_cluster::server::{run, words_of};
 use holdfast_config::{Config, Unit, UnitControl};
 use holdfast_health::status::words;
 use holdfast_proto::setup::Equipment;
@@ -77,10 +77,7 @@ pub fn read(config: &Config) -> Result<Equipment> {
 }
 
 fn enabled_services(zone: &str) -> Result<Vec<String>> {
-    Ok(output(&["firewall-cmd", zone, "--list-services"])?
-        .split_whitespace()
-        .map(str::to_owned)
-        .collect())
+    words_of(&["firewall-cmd", zone, "--list-services"])
 }
 
 /// Splits the prerequisites into two parts. A migration installs the first while it can still be undone. It installs

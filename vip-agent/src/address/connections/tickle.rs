@@ -12,7 +12,6 @@ use std::time::Duration;
 use rustix::net::sockopt::set_socket_send_buffer_size_force;
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 
-use crate::address::frames;
 use crate::sockets::list::{Connection, octets};
 
 const ACK: u8 = 0x10;
@@ -72,6 +71,6 @@ fn segment(Connection { vip, client, .. }: &Connection, numbers: [u32; 2]) -> [u
         &segment,
     ]
     .concat();
-    segment[16..18].copy_from_slice(&frames::checksum(&covered).to_be_bytes());
+    segment[16..18].copy_from_slice(&holdfast_system::checksum::of(&covered).to_be_bytes());
     segment
 }

@@ -8,7 +8,6 @@ use futures::future::select_ok;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{ToSocketAddrs, UdpSocket, lookup_host};
 
-use crate::address::frames;
 use crate::clock;
 use crate::error::{Error, Result};
 
@@ -39,7 +38,7 @@ async fn echo(address: SocketAddr) -> io::Result<()> {
     let socket = UdpSocket::from_std(socket.into())?;
     // The time serves as identifier, sequence number and payload. For IPv6 the kernel replaces the checksum.
     let mut request = [&[request_type, 0, 0, 0][..], &clock::now().boot.0.to_le_bytes()].concat();
-    let checksum = frames::checksum(&request);
+    let checksum = holdfast_system::checksum::of(&request);
     request[2..4].copy_from_slice(&checksum.to_be_bytes());
     let mut buffer = [0; 128];
     let mut repeat = tokio::time::interval_at(tokio::time::Instant::now() + REPEAT_EVERY, REPEAT_EVERY);

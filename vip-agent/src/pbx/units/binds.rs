@@ -3,7 +3,6 @@
 //! A *bind* is a directory in a unit's `binds`. Each node has it as a real local directory, and the active node mounts
 //! the same path below Holdfast's mount over it. See `docs/migrate.md`.
 
-use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -12,7 +11,7 @@ use holdfast_config::binds::{Mounts, detach, detach_dead, resolve_parent, write_
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Unit, UnitControl, link_target};
 use holdfast_health::catalog::Problem;
-use holdfast_system::safe_path::RootedPath;
+use holdfast_system::safe_path::{RootedPath, path_of};
 use parking_lot::Mutex;
 use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_bind, mount_change, unmount};
 use tracing::{info, warn};
@@ -182,7 +181,7 @@ impl Binds {
         let local = RootedPath::entry(path)?;
         holdfast_system::directories::create_like(&local, &link_target(&self.mount, path))?;
         let target = local.open_directory()?;
-        mount_bind(descriptor_path(&source), descriptor_path(&target))?;
+        mount_bind(path_of(&source), path_of(&target))?;
         self.absent.lock().clear();
         info!("{} shows the replicated data", path.display());
         Ok(())
@@ -224,7 +223,7 @@ impl Binds {
         let bound = RootedPath::entry(bind)?;
         view.create_directory()?;
         mount_bind(
-            descriptor_path(&RootedPath::open_root(&bind.with_file_name(""))?.open_directory()?),
+            path_of(&RootedPath::open_root(&bind.with_file_name(""))?.open_directory()?),
             view.path(),
         )?;
         let mount = || {
@@ -234,11 +233,11 @@ impl Binds {
             holdfast_system::directories::create_like(&bound.join(inner), &local.path())?;
             // The new mount must not appear in the replicated file system's own mount too.
             for propagation in [MountPropagationFlags::DOWNSTREAM, MountPropagationFlags::SHARED] {
-                mount_change(descriptor_path(&bound.open_directory()?), propagation)?;
+                mount_change(path_of(&bound.open_directory()?), propagation)?;
             }
             Ok(mount_bind(
-                descriptor_path(&source),
-                descriptor_path(&bound.join(inner).open_directory()?),
+                path_of(&source),
+                path_of(&bound.join(inner).open_directory()?),
             )?)
         };
         let mounted = mount();
@@ -276,9 +275,4 @@ impl Binds {
         };
         units.iter().filter_map(of_unit).collect()
     }
-}
-
-/// Returns a path that leads to this open directory, whatever has happened to its name.
-fn descriptor_path(directory: &fs::File) -> String {
-    format!("/proc/self/fd/{}", directory.as_raw_fd())
 }

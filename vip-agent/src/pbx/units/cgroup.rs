@@ -9,9 +9,8 @@
 //! process is stuck on a mount that does not answer, which is when this module is needed most.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, OpenOptions};
-use std::io;
-use std::os::fd::AsRawFd;
+use std::fs::{self, OpenOptions};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use holdfast_system::processes::Process;
@@ -59,10 +58,11 @@ impl Cgroup {
         }
         let members = directory.join("cgroup.procs");
         let file = OpenOptions::new().write(true).open(&members);
-        let file = file.map_err(Error::io(format!("opening {}", members.display())))?;
+        let mut file = file.map_err(Error::io(format!("opening {}", members.display())))?;
+        // The child moves itself between fork and exec: "0" stands for the writer.
         // SAFETY: write is async-signal-safe, and the file stays open in the closure until the child has used it.
         unsafe {
-            command.pre_exec(move || enter(&file));
+            command.pre_exec(move || file.write_all(b"0"));
         }
         Ok(())
     }
@@ -138,18 +138,6 @@ impl Drop for Cgroup {
                 let _ = fs::remove_dir(parent);
             }
         }
-    }
-}
-
-/// Moves the calling process into the cgroup whose `cgroup.procs` this is: "0" stands for the writer. It is called
-/// between fork and exec.
-fn enter(members: &File) -> io::Result<()> {
-    // SAFETY: the buffer is a constant of the length given.
-    let written = unsafe { libc::write(members.as_raw_fd(), c"0".as_ptr().cast(), 1) };
-    if written == 1 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
     }
 }
 

@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_config::{Config, ConfigError};
 use holdfast_proto::software::{Access, Entry, Files, Tree, Written};
 use holdfast_system::safe_path::RootedPath;
-use holdfast_system::{escape, links, readers};
+use holdfast_system::{directories, escape, links, readers};
 use rustix::fs::FileType;
 
 use super::{Replaced, access_of, access_of_parents, open, prepare_parents, put};
@@ -22,8 +22,6 @@ use crate::server::run;
 
 /// The limit on the total size of the files that are read from one node, which must fit into one gRPC message.
 const BYTES_MAX: usize = 3 << 20;
-/// The files below these directories belong to packages.
-const PACKAGED: [&str; 4] = ["/bin", "/lib", "/sbin", "/usr"];
 
 fn load(file: &Path) -> Result<Config> {
     Ok(holdfast_config::load_without_keys(file).map_err(ConfigError::without_secrets)?)
@@ -44,7 +42,7 @@ fn ensure_copyable(config: &Config, path: &Path) -> Result<()> {
         "it overlaps Holdfast's own files or the replicated data"
     );
     ensure!(
-        path.starts_with("/usr/local") || !PACKAGED.iter().any(|it| path.starts_with(it)),
+        !directories::is_in_system(path),
         "it belongs to a package. Install the same version on each node"
     );
     Ok(())

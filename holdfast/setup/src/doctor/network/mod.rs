@@ -14,7 +14,7 @@ use holdfast_system::interfaces;
 
 use super::finding::{Check, Finding};
 use super::node::Node;
-use crate::server::preflight::network::{find_vip_interface, is_local};
+use crate::server::preflight::network::{choose, is_local};
 use listener::Listener;
 use peer::Probe;
 
@@ -104,8 +104,7 @@ fn vip(config: &Config, node: &Node) -> Option<Finding> {
         return Some(VIP.skipped("No VIP is configured.", ""));
     };
     let interfaces = interfaces::list().ok().filter(|_| node.is_valid("vip"))?;
-    let chosen = find_vip_interface(vip).ok()?;
-    let interface = interfaces.iter().find(|interface| interface.name == chosen)?;
+    let interface = choose(vip, &interfaces).ok()?;
     let name = &interface.name;
     let address = vip.address;
     let holder = interfaces

@@ -2,12 +2,11 @@
 //! vip-agent.
 
 use anyhow::{Result, ensure};
-use holdfast_cluster::server::services::{self, properties};
-use holdfast_cluster::server::{output, run};
+use holdfast_cluster::server::{output, run, services, words_of};
 use holdfast_config::{Compose, Config, Unit, UnitControl};
-use holdfast_system::systemctl;
+use holdfast_system::systemctl::{self, properties};
 
-use crate::migrate::old_pbx::{command, compose_words, control_limit, run_within, words_of};
+use crate::migrate::old_pbx::{command, compose_words, control_limit, run_within};
 
 /// Returns the command with the variables that vip-agent would give it.
 pub(super) fn with_variables(config: &Config, words: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<String> {

@@ -24,8 +24,8 @@ use holdfast_health::status::{Owner, words};
 use holdfast_proto::control::{Account, SharedFile};
 use holdfast_proto::setup::{Equipment, MigrateRequest};
 use holdfast_system::clock::Stopwatch;
-use holdfast_system::escape;
 use holdfast_system::safe_path::RootedPath;
+use holdfast_system::{escape, systemctl};
 use serde::{Deserialize, Serialize};
 
 use crate::import::{self, Import, Imported};
@@ -108,7 +108,7 @@ fn last_start_time(units: &[Unit]) -> Option<Duration> {
     for unit in units.iter().filter(|unit| unit.critical) {
         let service = services::of(std::slice::from_ref(unit)).next()?;
         let time_us = |property| {
-            services::properties(service, property)
+            systemctl::properties(service, property)
                 .ok()?
                 .first()?
                 .parse::<u64>()

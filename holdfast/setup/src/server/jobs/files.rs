@@ -6,7 +6,6 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
-use std::io::Read as _;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -14,7 +13,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use holdfast_cluster::server::{output, run};
 use holdfast_config::{assignments, atomic_file};
-use holdfast_system::directories::entries;
+use holdfast_system::directories::{entries, is_in_system};
 use holdfast_system::{escape, links, mounts, transient};
 
 const CRONTAB: &str = "etc/crontab";
@@ -48,11 +47,10 @@ pub(super) fn path_of(text: &str) -> PathBuf {
 
 /// Returns `None` for anything but a readable text file of a script's size.
 pub(super) fn read(file: &Path) -> Option<String> {
-    let mut bytes = Vec::new();
     fs::metadata(file)
         .ok()
         .filter(|it| it.is_file() && it.len() <= BYTES_MAX)?;
-    fs::File::open(file).ok()?.read_to_end(&mut bytes).ok()?;
+    let bytes = fs::read(file).ok()?;
     (!bytes.contains(&0)).then(|| decode(&bytes))
 }
 
@@ -67,12 +65,6 @@ pub(super) fn is_executable(file: &Path) -> bool {
 
 pub(super) fn name_of(file: &Path) -> String {
     file.file_name().unwrap_or_default().to_string_lossy().into_owned()
-}
-
-/// Returns true for a path in the directories that are meant for packages.
-pub(super) fn is_in_system(path: &Path) -> bool {
-    let is_below = |top: &&str| path.starts_with(top);
-    ["/bin", "/lib", "/sbin", "/usr"].iter().any(is_below) && !is_below(&"/usr/local")
 }
 
 /// Returns true for a path among the running system's units.

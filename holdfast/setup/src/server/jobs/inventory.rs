@@ -7,9 +7,10 @@ use std::time::SystemTime;
 
 use holdfast_config::Config;
 use holdfast_health::status::parity::JobPart;
+use holdfast_system::directories::is_in_system;
 use holdfast_system::escape;
 
-use super::files::{self, is_executable, is_in_system, is_periodic, name_of};
+use super::files::{self, is_executable, is_periodic, name_of};
 use super::{Server, text};
 
 /// dpkg replaces this file whenever a package changes.

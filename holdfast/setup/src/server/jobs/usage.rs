@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use holdfast_config::assignments;
+use holdfast_system::directories::is_in_system;
 use holdfast_system::links;
 
-use super::files::{Disk, Timer, decode, is_executable, is_in_system, name_of, path_of, read};
+use super::files::{Disk, Timer, decode, is_executable, name_of, path_of, read};
 use super::shell::{self, UNKNOWN, Variables};
 use super::text::{self, CronLine, Obstacle};
 use crate::server::databases::MYSQL_DATA;

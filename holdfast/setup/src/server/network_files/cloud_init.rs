@@ -1,7 +1,6 @@
 //! Keeps cloud-init from adding the VIP. On Azure, it writes the secondary addresses of an interface into its network
 //! file at every boot.
 
-use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -9,7 +8,7 @@ use holdfast_cluster::server::services;
 use holdfast_config::Vip;
 use holdfast_system::directories::entries;
 use holdfast_system::escape;
-use holdfast_system::safe_path::RootedPath;
+use holdfast_system::safe_path::{RootedPath, unless_missing};
 
 use super::{edit, text_of};
 
@@ -33,10 +32,8 @@ pub(super) fn turn_secondary_addresses_off(root: &Path, vips: &Vip) -> Result<Op
     }
     // The cache goes first, because the settings mark the work as done.
     let cache = root.join(CACHE);
-    match RootedPath::anywhere(&cache).and_then(|file| file.remove_file()) {
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        removed => removed.with_context(|| format!("removing {}", escape::path(&cache)))?,
-    }
+    let removed = RootedPath::anywhere(&cache).and_then(|file| file.remove_file());
+    unless_missing(removed).with_context(|| format!("removing {}", escape::path(&cache)))?;
     let text = format!(
         "# Written by Holdfast. On Azure, cloud-init would otherwise put the VIP into the network file at every boot.\n\
          datasource:\n  Azure:\n    {OPTION}: false\n"
