@@ -237,9 +237,8 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         PeerMessage::Raft(RaftMessage {
             message,
             sent_at_ms: 5,
-            vip_gated: false,
-            hash: None,
             last_index: 8,
+            ..RaftMessage::default()
         })
     };
     let mut beat = Message::default();

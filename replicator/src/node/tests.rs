@@ -181,10 +181,8 @@ fn append_of_entry_6(term: u64) -> PeerEvent {
     message.entries = vec![entry].into();
     PeerEvent::Message(PeerMessage::Raft(RaftMessage {
         message,
-        sent_at_ms: 0,
         last_index: 6,
-        vip_gated: false,
-        hash: None,
+        ..RaftMessage::default()
     }))
 }
 

@@ -130,10 +130,9 @@ mod tests {
         (message.index, message.log_term) = (index as u64, log[index - 1].0);
         RaftMessage {
             message,
-            sent_at_ms: 0,
             last_index: log.len() as u64,
-            vip_gated: false,
             hash: of(log).hash_at(index as u64),
+            ..RaftMessage::default()
         }
     }
 

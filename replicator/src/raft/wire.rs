@@ -44,7 +44,7 @@ impl PeerMessage {
 }
 
 /// A message of raft-rs with the fields that Holdfast adds.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct RaftMessage {
     pub message: Message,
     /// In a heartbeat, this is the sender's CLOCK_BOOTTIME. A response echoes the heartbeat's value.

@@ -162,13 +162,8 @@ impl Replica {
 
         // The consensus thread starts last, because it needs the workers' queues.
         let (to_node, reports) = mpsc::unbounded_channel();
-        let (threads, workers) = Threads::start(
-            started.log,
-            started.apply,
-            started.checkpoint,
-            &started.reader,
-            &to_node,
-        )?;
+        let reader = &started.reader;
+        let (threads, workers) = Threads::start(started.log, started.apply, started.checkpoint, reader, &to_node)?;
         let ticks = Arc::new(AtomicU64::new(0));
         let (watchdog, stopped) = sync_channel(0);
         let watched = ticks.clone();

@@ -272,10 +272,8 @@ mod tests {
                 message.context = self.context.clone();
                 let raft = RaftMessage {
                     message,
-                    sent_at_ms: 0,
-                    vip_gated: false,
-                    hash: None,
                     last_index: self.last,
+                    ..RaftMessage::default()
                 };
                 assert_eq!(self.fanout.push(NodeId(to), PeerMessage::Raft(raft)), None);
             }

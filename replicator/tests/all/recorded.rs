@@ -20,9 +20,8 @@ fn raft(kind: MessageType, change: impl FnOnce(&mut Message)) -> PeerMessage {
     PeerMessage::Raft(RaftMessage {
         message,
         sent_at_ms: 123_456,
-        vip_gated: false,
-        hash: None,
         last_index: 4711,
+        ..RaftMessage::default()
     })
 }
 

@@ -91,10 +91,8 @@ fn entries_that_are_not_applied_do_not_stay_in_memory() {
         message.entries = vec![entry].into();
         let raft = RaftMessage {
             message,
-            sent_at_ms: 0,
-            vip_gated: false,
-            hash: None,
             last_index: index,
+            ..RaftMessage::default()
         };
         core.message(2, PeerMessage::Raft(raft), index);
         let output = core.output();

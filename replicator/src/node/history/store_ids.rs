@@ -5,8 +5,8 @@
 //! *shown* in its last handshake. While the two differ, the peer is *strange* and is ignored.
 //!
 //! The shown store becomes the known one if it comes from a later resync, or if the third node *vouches* for it. Only
-//! the current leader can confirm a store from an earlier resync. State messages name a store by its *fingerprint*, or
-//! *fingerprint*, which is a hash of its id.
+//! the current leader can confirm a store from an earlier resync. State messages name a store by its *fingerprint*,
+//! which is a hash of its id.
 
 use std::collections::BTreeMap;
 
@@ -308,21 +308,14 @@ mod tests {
     #[test]
     fn any_resynced_store_replaces_a_discounted_one_but_a_new_disk_does_not() {
         let directory = tempfile::tempdir().unwrap();
+        let load = || StoreIds::load(directory.path()).unwrap();
         std::fs::write(directory.path().join("peers"), "2 aa 70\n3 bb 80\n").unwrap();
         let in_the_way = directory.path().join("peers.new");
         std::fs::create_dir(&in_the_way).unwrap();
-        assert!(
-            !StoreIds::load(directory.path())
-                .unwrap()
-                .discount_both_and_wait_for_save()
-        );
+        assert!(!load().discount_both_and_wait_for_save());
         std::fs::remove_dir(&in_the_way).unwrap();
-        assert!(
-            StoreIds::load(directory.path())
-                .unwrap()
-                .discount_both_and_wait_for_save()
-        );
-        let mut ids = StoreIds::load(directory.path()).unwrap();
+        assert!(load().discount_both_and_wait_for_save());
+        let mut ids = load();
         assert!(!ids.accepts(2, "new", 0) && !ids.accepts(3, "new", 0));
         assert!(ids.accepts(2, "cc", 9) && ids.accepts(3, "dd", 9));
     }
@@ -393,11 +386,8 @@ mod tests {
     fn the_third_node_vouches_for_a_store() {
         let mut ids = StoreIds::default();
         assert_eq!(ids.vouches(3), 0);
-        let other = {
-            let mut ids = StoreIds::default();
-            ids.accepts(2, "bb", 0);
-            ids
-        };
+        let mut other = StoreIds::default();
+        other.accepts(2, "bb", 0);
         assert!(ids.accepts(2, "aa", 0) && ids.accepts(3, "cc", 0));
         assert_eq!(ids.vouched(3, other.vouches(1)), None, "what it has isn't strange");
         assert!(!ids.accepts(2, "bb", 0));

@@ -73,10 +73,7 @@ mod tests {
                 let to = message.to;
                 let raft = RaftMessage {
                     message,
-                    sent_at_ms: 0,
-                    vip_gated: false,
-                    hash: None,
-                    last_index: 0,
+                    ..RaftMessage::default()
                 };
                 send.push((to, PeerMessage::Raft(raft)));
             }
