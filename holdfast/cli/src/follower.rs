@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use holdfast_cluster::client::block_on;
 use holdfast_cluster::terminal::background::{MESSAGE_BYTES_MAX, Message, VARIABLE};
-use holdfast_cluster::terminal::{progress, target};
+use holdfast_cluster::terminal::progress;
 use rustix::fs::{MemfdFlags, OFlags, fcntl_setfl, fstat, memfd_create};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socketpair};
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
@@ -122,7 +123,7 @@ impl Worker {
 
 /// Runs this command in a worker, and follows that until it ends.
 pub fn follow() -> Result<ExitCode> {
-    target::run(async {
+    block_on(async {
         let mut worker = Worker::start().context("starting the process that runs the command")?;
         let mut interrupts = signal(SignalKind::interrupt()).context("listening for Ctrl-C")?;
         loop {

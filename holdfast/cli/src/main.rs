@@ -39,7 +39,7 @@ fn main() -> ExitCode {
         false => command.run(),
     };
     ended.unwrap_or_else(|error| {
-        holdfast_cluster::terminal::output::progress("");
+        holdfast_cluster::terminal::progress::clear();
         // An error can quote a peer or an argument, and neither may control the terminal.
         for line in format!("holdfast: {error:#}").lines() {
             holdfast_cluster::terminal::output::complain(&printable(line));

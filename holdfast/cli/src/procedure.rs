@@ -9,14 +9,14 @@ mod tests;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use holdfast_backup::procedures::{backups, restore};
-use holdfast_cluster::commands::screen::{Flags, Screen, config_file, on_interrupt};
 use holdfast_cluster::procedure::files::Files;
 use holdfast_cluster::procedure::job::Job;
-use holdfast_cluster::procedure::{Context, drill, restart, unfinished, upgrade};
+use holdfast_cluster::procedure::{Context, Flags, drill, restart, unfinished, upgrade};
+use holdfast_cluster::terminal::signals::on_interrupt;
 use holdfast_cluster::terminal::target::Target;
 use holdfast_setup::procedures::{join, leave, migrate, setup, update};
 
-type Run = fn(&Command, &Context<'_>, &Files) -> Result<()>;
+type Run = fn(&Command, &Context, &Files) -> Result<()>;
 
 /// Every kind of procedure, by the name of its record.
 const KINDS: [(&str, Run); 10] = [
@@ -76,10 +76,8 @@ impl Command {
 
     pub(crate) fn run(self) -> Result<()> {
         let (Self::Continue { which, .. } | Self::Abort { which, .. }) = &self;
-        let screen = Screen::default();
         let name = which.name.as_deref();
-        let socket = which.target.resolve()?;
-        let mut context = screen.bare_context(config_file(&which.target, &socket), socket, Flags::default())?;
+        let mut context = Context::of(&which.target, Flags::default())?;
         on_interrupt(|| ());
         context.is_unattended = self.is_unattended();
         // A restore that another node has begun has no record here, only its marker in the file system.
@@ -98,7 +96,7 @@ impl Command {
         run(&self, &context, &files)
     }
 
-    fn run_on<J: Job>(&self, context: &Context<'_>, files: &Files) -> Result<()> {
+    fn run_on<J: Job>(&self, context: &Context, files: &Files) -> Result<()> {
         match self {
             Self::Continue { .. } => unfinished::resume::<J>(context, files),
             Self::Abort { force, .. } => unfinished::abort::<J>(context, files, *force),

@@ -1,6 +1,5 @@
 //! The client for this machine's daemon, over its Unix socket. Every call has a time limit.
 
-pub mod classes;
 pub mod configure;
 pub mod idle;
 pub(crate) mod local_files;
@@ -22,6 +21,9 @@ use holdfast_proto::control::{
     Classes, ClusterStatus, ClusterStatusRequest, ListClassesRequest, OrderAnswer, OrderRequest, SwitchoverRequest,
 };
 use holdfast_proto::route::Route;
+use holdfast_proto::snapshot::RecordRequest;
+use holdfast_proto::snapshot::backups_client::BackupsClient;
+use holdfast_proto::snapshot::record_request::Fact;
 use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
@@ -151,7 +153,8 @@ impl Daemon {
         })
     }
 
-    async fn within<T>(
+    /// Like `answer`, for work on the connection that gives no `Response`, such as reading a stream.
+    pub async fn within<T>(
         &self,
         limit: Duration,
         call: impl Future<Output = std::result::Result<T, tonic::Status>>,
@@ -185,6 +188,24 @@ impl Daemon {
 /// Asks the daemon at this socket for the status of the whole cluster.
 pub async fn status(socket: &Path) -> Result<ClusterStatus> {
     Daemon::connect(socket.to_owned()).await?.cluster().await
+}
+
+/// Sends one request to the daemon at this socket from synchronous code, and waits for its answer for at most `limit`.
+pub fn ask<T>(
+    socket: &Path,
+    limit: Duration,
+    request: impl AsyncFnOnce(Channel) -> std::result::Result<tonic::Response<T>, tonic::Status>,
+) -> Result<T> {
+    block_on(async {
+        let daemon = Daemon::connect(socket.to_owned()).await?;
+        daemon.answer(limit, request(daemon.channel())).await
+    })
+}
+
+/// Reports a fact about the backups, or a command for the event history, to the daemon at this socket.
+pub fn record(socket: &Path, fact: Fact) -> Result<()> {
+    let request = async |to| BackupsClient::new(to).record(RecordRequest { fact: Some(fact) }).await;
+    ask(socket, ANSWER_WITHIN, request).map(drop)
 }
 
 /// The command of the procedure that this process is running. A process runs one at a time.

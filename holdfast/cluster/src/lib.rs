@@ -7,9 +7,6 @@ pub mod client;
 pub mod commands;
 pub mod error;
 pub mod node;
-pub mod observer;
 pub mod procedure;
 pub mod server;
 pub mod terminal;
-
-pub use observer::Observer;

@@ -13,8 +13,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
-use holdfast_cluster::Observer;
 use holdfast_cluster::server::paths;
+use holdfast_cluster::terminal::{output, progress};
 use holdfast_health::status::words::{bytes, count};
 use holdfast_storage::apply::Applier;
 use holdfast_storage::disk::real::RealDisk;
@@ -51,20 +51,20 @@ pub struct Checked {
     pub found: Vec<String>,
 }
 
-/// Checks the store in `directory`. Unless `quiet` is set, each problem is reported to the observer when it is found.
-pub fn run(directory: &Path, repair: bool, quiet: bool, observer: &dyn Observer) -> anyhow::Result<Checked> {
+/// Checks the store in `directory`. Unless `quiet` is set, each problem is reported when it is found.
+pub fn run(directory: &Path, repair: bool, quiet: bool) -> anyhow::Result<Checked> {
     let _store_lock = lock(directory)?;
     let cannot_open = || format!("opening the store directory {}", escape::path(directory));
     let disk = RealDisk::open_read_only(directory).with_context(cannot_open)?;
-    let identity = identify(directory, &disk, observer)?;
+    let identity = identify(directory, &disk)?;
     let meta = directory.join("meta");
     if repair {
         let disk = RealDisk::open(directory).with_context(cannot_open)?;
         let opened = open::open_to_read(disk, Rocks::open(&meta)?, identity)?;
-        return check(&opened, directory, repair, quiet, observer);
+        return check(&opened, directory, repair, quiet);
     }
     let opened = read_only::open(disk, Rocks::open_read_only(&meta)?, identity)?;
-    check(&opened, directory, repair, quiet, observer)
+    check(&opened, directory, repair, quiet)
 }
 
 fn check<D: Disk, M: Meta>(
@@ -72,25 +72,23 @@ fn check<D: Disk, M: Meta>(
     directory: &Path,
     repair: bool,
     quiet: bool,
-    observer: &dyn Observer,
 ) -> anyhow::Result<Checked> {
     let mut checker = Checker {
         opened,
         directory,
         repair,
         quiet,
-        observer,
         uncertain_files: HashSet::new(),
         keys_total: opened.store.meta.count()?,
         checked: Checked::default(),
     };
     checker.check_all()?;
-    observer.clear_progress();
+    progress::clear();
     Ok(checker.checked)
 }
 
 /// Reports whose store the directory has.
-fn identify(directory: &Path, disk: &RealDisk, observer: &dyn Observer) -> anyhow::Result<Identity> {
+fn identify(directory: &Path, disk: &RealDisk) -> anyhow::Result<Identity> {
     if !directory.join("meta").is_dir() {
         bail!(
             "{} is not a complete store: the directory `meta` is missing",
@@ -103,7 +101,7 @@ fn identify(directory: &Path, disk: &RealDisk, observer: &dyn Observer) -> anyho
             escape::path(directory)
         );
     };
-    observer.note(&format!(
+    output::note(&format!(
         "store of node {} of the cluster with id {}",
         identity.node, identity.cluster
     ));
@@ -116,7 +114,6 @@ struct Checker<'a, D: Disk, M: Meta> {
     repair: bool,
     /// True if the caller prints one report at the end, so problems are not reported when they are found.
     quiet: bool,
-    observer: &'a dyn Observer,
     /// The files that log entries after `checked.at` change. Those entries are not known to be committed but may have
     /// been applied, so the right content of these files is unknown.
     uncertain_files: HashSet<Ino>,
@@ -131,7 +128,7 @@ impl<D: Disk, M: Meta> Report for Checker<'_, D, M> {
             return;
         }
         if !self.quiet {
-            self.observer.note(&what);
+            output::note(&what);
         }
         self.checked.found.push(what);
     }
@@ -147,7 +144,7 @@ impl<D: Disk, M: Meta> Report for Checker<'_, D, M> {
 impl<D: Disk, M: Meta> Checker<'_, D, M> {
     fn show_progress(&self, what: &str) {
         let total = self.keys_total.max(self.checked.keys);
-        self.observer.progress(
+        progress::show(
             0,
             0,
             format!(
@@ -162,7 +159,7 @@ impl<D: Disk, M: Meta> Checker<'_, D, M> {
         let Opened {
             log, recovered, clean, ..
         } = self.opened;
-        self.observer.note(&format!(
+        output::note(&format!(
             "log entries {} to {}, {}{}",
             log.reader().first_index(),
             recovered.last,
@@ -173,7 +170,7 @@ impl<D: Disk, M: Meta> Checker<'_, D, M> {
                 .map_or_else(String::new, |torn| format!("; the log ends with a torn write: {torn}"))
         ));
         if let Some(passed) = &recovered.passed {
-            self.observer.note(&format!(
+            output::note(&format!(
                 "the log is corrupt: {passed}. No data is lost. Check the disk's health with `smartctl`"
             ));
         }
@@ -201,7 +198,7 @@ impl<D: Disk, M: Meta> Checker<'_, D, M> {
         }
         self.uncertain_files = files_changed_after(self.opened, self.checked.at)?;
         if self.checked.at < recovered.last {
-            self.observer.note(&format!(
+            output::note(&format!(
                 "checking as of log entry {}; later entries may be uncommitted, so the data of {} that they change \
                  is not verified",
                 self.checked.at,
@@ -242,7 +239,7 @@ impl<D: Disk, M: Meta> Checker<'_, D, M> {
 
     fn note(&self, what: &str) {
         if !self.quiet {
-            self.observer.note(&format!("  {what}"));
+            output::note(&format!("  {what}"));
         }
     }
 

@@ -16,8 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use holdfast_cluster::Observer as _;
-use holdfast_cluster::terminal::output::{Terminal, print};
+use holdfast_cluster::terminal::output::{note, print};
 use holdfast_health::status::words::count;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::{StoreError, chain};
@@ -55,7 +54,7 @@ pub fn run(config: &holdfast_config::Config, out: &Path) -> anyhow::Result<()> {
     };
     let from = escape::path(store);
     let to = escape::path(out);
-    Terminal.note(&if is_mixture {
+    note(&if is_mixture {
         format!(
             "exporting {from} to {to}. WARNING: this is not a consistent state. It mixes data of different times, files \
              may be missing or incomplete, and a database in it must not be trusted"
@@ -64,7 +63,7 @@ pub fn run(config: &holdfast_config::Config, out: &Path) -> anyhow::Result<()> {
         format!("exporting {from} as of log entry {at} to {to}")
     });
     if committed < at {
-        Terminal.note(&format!(
+        note(&format!(
             "log entries {} to {at} are included, although this node does not know whether they were committed. The \
              export may therefore have last changes that the other nodes lack",
             committed.next()
@@ -116,7 +115,7 @@ struct Content {
 
 impl Content {
     fn kept(kept: Kept<ReadOnlyDisk, ReadOnlyMeta>) -> Self {
-        Terminal.note(&format!(
+        note(&format!(
             "the resync of this store is unfinished, so the export has the consistent state from before it. That state {}",
             kept::describe(&kept.record)
         ));
@@ -163,7 +162,7 @@ fn open_store(store: &Path, cluster: &str, node: &str) -> anyhow::Result<Found> 
     match Kept::open(CowDisk::new(disk.clone()), CowMeta::new(meta()?), identity.clone()) {
         Ok(Some(kept)) => return Ok(Found::Kept(Box::new(kept))),
         Ok(None) => {}
-        Err(error) => Terminal.note(&format!(
+        Err(error) => note(&format!(
             "the state from before the resync cannot be read: {}",
             chain(&error)
         )),
@@ -173,7 +172,7 @@ fn open_store(store: &Path, cluster: &str, node: &str) -> anyhow::Result<Found> 
         Ok(opened) => return Ok(Found::Opened(Box::new(opened))),
         Err(why) => why,
     };
-    Terminal.note(&format!(
+    note(&format!(
         "this store cannot be opened normally: {}\nExporting it without replaying the log. Unapplied changes are \
          missing, and files that were being written may be inconsistent. Checksum mismatches are reported",
         chain(&why)
@@ -186,7 +185,7 @@ fn open_store(store: &Path, cluster: &str, node: &str) -> anyhow::Result<Found> 
 fn replay_log(opened: &Opened<ReadOnlyDisk, ReadOnlyMeta>) -> Content {
     let mut problems = 0;
     let without_hashes = |error: StoreError| {
-        Terminal.note(&format!(
+        note(&format!(
             "the hashes of the log entries cannot be read; the export does not need them: {}",
             chain(&error)
         ));
@@ -203,14 +202,14 @@ fn replay_log(opened: &Opened<ReadOnlyDisk, ReadOnlyMeta>) -> Content {
     let at = opened.store.applied();
     if let Err(error) = replayed {
         problems += 1;
-        Terminal.note(&format!(
+        note(&format!(
             "the log after entry {at} cannot be replayed and is omitted: {}",
             chain(&error)
         ));
     }
     let uncertain_files = files_changed_after(opened, at).unwrap_or_else(|error| {
         problems += 1;
-        Terminal.note(&format!(
+        note(&format!(
             "cannot determine which files the omitted entries change: {error:#}"
         ));
         HashSet::new()
@@ -220,7 +219,7 @@ fn replay_log(opened: &Opened<ReadOnlyDisk, ReadOnlyMeta>) -> Content {
     let is_mixture = has_ended_early || at < consistent_from;
     if at < consistent_from {
         problems += 1;
-        Terminal.note(&format!(
+        note(&format!(
             "this store was resynced and is consistent only from log entry {consistent_from}, but its log ends at \
              {at}. Prefer another node's store"
         ));

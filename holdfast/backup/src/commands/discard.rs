@@ -27,7 +27,7 @@ pub struct Discard {
 
 impl Discard {
     pub(super) fn run(self) -> Result<()> {
-        let cluster = super::cluster(&self.target)?;
+        let cluster = self.target.status()?;
         // Hold the restore's lock until the end, so that no restore sets files aside meanwhile.
         let (mount, _lock) = lock(Path::new(&active_here(&cluster)?.mount_path))?;
         let top = mount.join(SET_ASIDE);

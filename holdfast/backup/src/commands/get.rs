@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use holdfast_cluster::commands::screen::{Flags, Screen, config_file};
-use holdfast_cluster::procedure::Context;
+use holdfast_cluster::procedure::{Context, Flags};
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::target::Target;
@@ -48,7 +47,7 @@ impl Get {
     pub(super) fn run(self) -> Result<()> {
         super::ensure_root()?;
         let repository = &super::repository(&self.target)?;
-        let (host, file_system) = host_and_file_system(&super::cluster(&self.target)?, None);
+        let (host, file_system) = host_and_file_system(&self.target.status()?, None);
         let may_ask = true;
         let backup = &choose(repository.complete(&host, file_system)?, &self.from, &host, may_ask)?;
         let download = Download {
@@ -57,15 +56,13 @@ impl Get {
             without_archive: self.without_archive,
             file_system,
         };
-        let screen = Screen::default();
-        let socket = self.target.resolve()?;
-        let cx = screen.bare_context(config_file(&self.target, &socket), socket, Flags::default())?;
+        let cx = Context::of(&self.target, Flags::default())?;
         let copy = escape::path(self.copy(&cx, &download)?);
         Ok(say(&format!("{copy} is a copy from the backup {backup}."))?)
     }
 
     /// Returns the path of the copy.
-    fn copy(&self, cx: &Context<'_>, download: &Download<'_>) -> Result<PathBuf> {
+    fn copy(&self, cx: &Context, download: &Download<'_>) -> Result<PathBuf> {
         let path = &std::path::absolute(&self.path)?;
         let to = &std::path::absolute(&self.to)?;
         // Only the active node tells which recordings have been deleted since the backup.

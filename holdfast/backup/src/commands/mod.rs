@@ -14,15 +14,13 @@ pub mod snapshot;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
+use holdfast_cluster::client;
 use holdfast_cluster::error::Result;
 use holdfast_cluster::terminal::output::say;
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_health::status::words;
-use holdfast_proto::control::ClusterStatus;
-use holdfast_proto::snapshot::backups_client::BackupsClient;
+use holdfast_proto::snapshot::FinishedCommand;
 use holdfast_proto::snapshot::record_request::Fact;
-use holdfast_proto::snapshot::{FinishedCommand, RecordRequest};
 
 use crate::restic::choice::{describe, host_and_file_system};
 use crate::restic::{self, Housekeeping, Listed, Repository, check_releasable, settings_file};
@@ -142,7 +140,7 @@ impl Backup {
             }
             Self::Release { name, target } => {
                 let repository = repository(&target)?;
-                let host = cluster(&target)?.cluster;
+                let host = target.status()?.cluster;
                 check_releasable(&repository, &name, &target)?;
                 let released = restic::release(&repository, &host, &name);
                 record_command(&target, format!("backup release {name}"), &released);
@@ -150,7 +148,7 @@ impl Backup {
             }
             Self::List { host, json, target } => {
                 // Another cluster's backups can be listed without a daemon.
-                let (host, own) = match (host, cluster(&target)) {
+                let (host, own) = match (host, target.status()) {
                     (Some(host), Err(_)) => (host, 0),
                     (host, cluster) => cluster.map(|cluster| host_and_file_system(&cluster, host))?,
                 };
@@ -188,7 +186,7 @@ fn repository(target: &Target) -> anyhow::Result<Repository> {
 }
 
 fn housekeeping<'a>(repository: &'a Repository, target: &Target) -> anyhow::Result<Housekeeping<'a>> {
-    Housekeeping::new(repository, cluster(target)?, target)
+    Housekeeping::new(repository, target.status()?, target)
 }
 
 fn ensure_root() -> anyhow::Result<()> {
@@ -214,16 +212,7 @@ fn record_command<T>(target: &Target, command: String, outcome: &anyhow::Result<
     let _ = record(target, Fact::Finished(finished));
 }
 
-fn cluster(target: &Target) -> Result<ClusterStatus> {
-    block_on(async { Daemon::connect(target.resolve()?).await?.cluster().await })
-}
-
 /// Reports a fact about the backups to the daemon.
 fn record(target: &Target, fact: Fact) -> Result<()> {
-    block_on(async {
-        let daemon = Daemon::connect(target.resolve()?).await?;
-        let mut client = BackupsClient::new(daemon.channel());
-        let request = RecordRequest { fact: Some(fact) };
-        daemon.answer(ANSWER_WITHIN, client.record(request)).await.map(drop)
-    })
+    client::record(&target.resolve()?, fact)
 }

@@ -1,7 +1,7 @@
 //! `holdfast backup confirm-password`: the operator shows that they have the password, which must outlive the nodes.
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_cluster::commands::screen::config_file;
+use holdfast_cluster::server::SETTINGS_FILE;
 use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::question;
 use holdfast_cluster::terminal::target::Target;
@@ -13,7 +13,7 @@ use crate::procedures::backups::{confirm_password, password_in};
 /// Asks for the password, and ends the problem `backup-password-unsaved` if it is right. Returns false without an answer.
 pub(super) fn ask(target: &Target) -> Result<bool> {
     let socket = target.resolve()?;
-    let file = config_file(target, &socket).with_file_name(holdfast_cluster::server::SETTINGS_FILE);
+    let file = target.config_file(&socket).with_file_name(SETTINGS_FILE);
     let settings = text::read_intact(&file, &['#']).with_context(|| format!("reading {}", escape::path(&file)))?;
     let password = password_in(&settings).with_context(|| format!("reading {}", escape::path(&file)))?;
     let question = "Enter the backups' password from your copy outside the cluster:";

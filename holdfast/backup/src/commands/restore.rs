@@ -1,7 +1,7 @@
 //! `holdfast backup restore`: opens the repository, and restores into the cluster or into a directory.
 
-use anyhow::{Context, Result};
-use holdfast_cluster::commands::screen::{Flags, Screen};
+use anyhow::{Context as _, Result};
+use holdfast_cluster::procedure::{Context, Flags};
 use holdfast_cluster::terminal::output::complain;
 use holdfast_cluster::terminal::question;
 use holdfast_recordings::commands::take_over::{self, Consent};
@@ -34,16 +34,12 @@ pub(super) fn run(options: &Options) -> Result<()> {
 
 /// Restores into the running cluster, as opposed to a directory given with `--to`.
 pub(super) fn restore_cluster(options: &Options, repository: &Repository) -> Result<()> {
-    let screen = Screen::default();
     let flags = Flags {
         dry_run: options.dry_run,
         yes: options.yes,
     };
-    restore::run(
-        &screen.context(restore::NAME, &options.target, flags)?,
-        repository,
-        options,
-    )?;
+    let context = Context::of(&options.target, flags)?.undo_on_interrupt(restore::NAME);
+    restore::run(&context, repository, options)?;
     if !options.dry_run {
         offer_archive(options)?;
     }

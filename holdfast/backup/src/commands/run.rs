@@ -59,7 +59,7 @@ impl Run {
             }
         })?;
         if let Some(name) = &self.save.keep {
-            restic::check_name(&repository, &super::cluster(target)?.cluster, name)?;
+            restic::check_name(&repository, &target.status()?.cluster, name)?;
         }
         report(Fact::Started(true));
         let outcome = self.back_up();

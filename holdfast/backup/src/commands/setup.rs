@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Args;
-use holdfast_cluster::commands::screen::{Flags, Screen, config_file};
-use holdfast_cluster::procedure::Ended;
+use holdfast_cluster::procedure::{Context, Ended, Flags};
 use holdfast_cluster::server::SETTINGS_FILE;
 use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::question;
@@ -57,7 +56,7 @@ fn parse_interval(text: &str) -> Result<u64, &'static str> {
 
 impl Setup {
     pub(super) fn run(self) -> Result<()> {
-        let config = holdfast_config::load(&config_file(&self.target, &self.target.resolve()?))?;
+        let config = self.target.load_config()?;
         let every_s = self.every.or_else(installed_interval_s).unwrap_or(EVERY_S);
         let mut job = Job::new(&config, &self.repository, self.password_file.as_deref(), every_s)?;
         // Without --every the interval stays, and so does a limit that `holdfast backup expect` has set.
@@ -68,12 +67,11 @@ impl Setup {
         if let Ok(repository) = job.existing() {
             self.offer_restore(&repository)?;
         }
-        let screen = Screen::default();
         let flags = Flags {
             dry_run: self.dry_run,
             yes: false,
         };
-        if job.run(&screen.context(NAME, &self.target, flags)?)? == Ended::Unchanged {
+        if job.run(&Context::of(&self.target, flags)?.undo_on_interrupt(NAME))? == Ended::Unchanged {
             return Ok(());
         }
         let [settings, password] =
@@ -86,7 +84,7 @@ impl Setup {
              If the site is lost, run `holdfast backup restore --to DIR` on any server; see docs/backup.md."
         ))?;
         // A script's input is not meant for this question.
-        let is_unsaved = UnsavedPassword::of(&Cluster::of(&super::cluster(&self.target)?).orders).0;
+        let is_unsaved = UnsavedPassword::of(&Cluster::of(&self.target.status()?).orders).0;
         if is_unsaved && !(question::is_at_terminal() && super::password::ask(&self.target)?) {
             say(
                 "The setup is unfinished until you give your copy of the password to `holdfast backup confirm-password`.",
@@ -98,7 +96,7 @@ impl Setup {
     /// If the repository has no backup of this file system, offers to restore the latest one of each other cluster in
     /// it.
     fn offer_restore(&self, repository: &Repository) -> Result<()> {
-        let cluster = super::cluster(&self.target)?;
+        let cluster = self.target.status()?;
         let mut latest = Vec::new();
         for host in repository.hosts()? {
             // A file system is identified by its creation time. The value is 0 for the host of another cluster.

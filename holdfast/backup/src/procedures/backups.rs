@@ -152,7 +152,7 @@ fn is_portable(line: &str) -> bool {
 impl job::Job for Job {
     const KEY: &str = "Backups";
 
-    fn act(&mut self, cx: &Context<'_>, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
+    fn act(&mut self, cx: &Context, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
         let config = &cx.config()?;
         let ask = |node, stage| {
             let answer = block_on(Nodes(config).set_up_backups(node, self.settings(stage)))?;
@@ -218,7 +218,7 @@ impl job::Job for Job {
     }
 
     /// Checks that a node has restic. Empty settings ask the node for nothing else.
-    fn check(&mut self, cx: &Context<'_>, check: &Check) -> Result<State> {
+    fn check(&mut self, cx: &Context, check: &Check) -> Result<State> {
         let Check::HasRestic(node) = check else {
             bail!("the setup of backups has no check {check:?}")
         };
@@ -331,7 +331,7 @@ impl Job {
 
     /// Runs the setup. It replaces an unfinished setup instead of continuing it, because those settings may have been
     /// wrong.
-    pub fn run(self, cx: &Context<'_>) -> Result<Ended> {
+    pub fn run(self, cx: &Context) -> Result<Ended> {
         let config = cx.config()?;
         let nodes: Vec<_> = members(&config)
             .map(|node| (node, config.cluster.nodes[node].name.as_str()))
@@ -348,7 +348,7 @@ fn members(config: &Config) -> impl Iterator<Item = usize> {
 }
 
 /// Runs `holdfast backup` with the installed settings, whatever the operator's environment has.
-fn backup(cx: &Context<'_>, arguments: &[&str]) -> Result<()> {
+fn backup(cx: &Context, arguments: &[&str]) -> Result<()> {
     let mut program = Program::new(
         holdfast_config::version::installed_path()?,
         Limit::Idle(PROGRESS_WITHIN),

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_cluster::commands::screen::Screen;
-use holdfast_cluster::procedure::Console as _;
+use holdfast_cluster::terminal::output::tell;
 use holdfast_cluster::terminal::question;
 use holdfast_proto::control::ClusterStatus;
 
@@ -40,7 +39,7 @@ pub(crate) fn describe<'a>(listed: impl IntoIterator<Item = &'a Listed> + Clone)
 pub(crate) fn choose(mut listed: Vec<Listed>, wanted: &str, host: &str, may_ask: bool) -> Result<Backup> {
     if wanted == "latest" {
         if let Some(misdated) = listed.iter().rfind(|entry| entry.is_misdated()) {
-            Screen::default().say(&format!("Note: the repository has the backup {}.", misdated.backup));
+            tell(&format!("Note: the repository has the backup {}.", misdated.backup));
         }
         let newest: BTreeMap<_, _> = listed.iter().map(|entry| (entry.origin, entry)).collect();
         if newest.len() > 1 {

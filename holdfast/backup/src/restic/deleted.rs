@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use holdfast_cluster::client::nodes::Nodes;
 use holdfast_cluster::client::{Daemon, block_on};
-use holdfast_cluster::procedure::Console;
+use holdfast_cluster::terminal::output::tell;
 use holdfast_config::Config;
 use holdfast_config::recordings::Archive;
 use holdfast_health::status::words;
@@ -166,10 +166,9 @@ impl<'a> Filter<'a> {
         backup: &Backup,
         download: &'a RootedPath,
         work: &'a RootedPath,
-        console: &dyn Console,
     ) -> Result<Self> {
         if let Err(error) = fetch_list(repository, backup, work, IDENTITIES) {
-            console.say(&format!(
+            tell(&format!(
                 "WARNING: a recording that was renamed and then deleted since this backup comes back: {error:#}."
             ));
         }
@@ -234,9 +233,7 @@ impl<'a> Filter<'a> {
                 self.mark_covered(deletion);
                 Ok(())
             });
-            daemon
-                .answer(Duration::MAX, async { read.await.map(tonic::Response::new) })
-                .await?
+            daemon.within(Duration::MAX, read).await?
         })
     }
 
@@ -249,7 +246,6 @@ impl<'a> Filter<'a> {
         repository: &Repository,
         backup: &Backup,
         without_archive: bool,
-        console: &dyn Console,
     ) -> Result<Vec<Archive>> {
         let later = repository.later_than(backup)?;
         let archive_of = |backup: &Backup| {
@@ -278,7 +274,7 @@ impl<'a> Filter<'a> {
             match records.and(settings.map(|archive| archives.extend(archive))) {
                 Ok(()) => break,
                 Err(_) if attempt > 0 => {}
-                Err(error) => console.say(&format!(
+                Err(error) => tell(&format!(
                     "WARNING: the later backup {:.8} does not tell which recordings were deleted, so some may come back: {error:#}.",
                     newer.id
                 )),

@@ -5,8 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
-use holdfast_cluster::Observer as _;
-use holdfast_cluster::terminal::output::Terminal;
+use holdfast_cluster::terminal::output::note;
 use holdfast_health::status::words;
 use holdfast_system::escape;
 use holdfast_system::program::Output;
@@ -171,23 +170,23 @@ fn fetch(
         ),
     });
     if finished.find()?.is_some() {
-        Terminal.note("Verifying the earlier download.");
+        note("Verifying the earlier download.");
         if let Some(files) = finished.to_root().ok().filter(checksums::is_intact) {
             return Ok(files);
         }
-        Terminal.note("It has changed, so it is not used.");
+        note("It has changed, so it is not used.");
     }
 
     // Otherwise start from an empty directory. Setting an empty ACL shows whether its file system supports ACLs.
     if work.node()?.set_attribute(DEFAULT_ACL, &EMPTY_ACL).is_err() {
-        Terminal.note("WARNING: the download's file system has no ACLs, so any in the backup are lost.");
+        note("WARNING: the download's file system has no ACLs, so any in the backup are lost.");
     }
     remove_default_acl(&work)?;
     for earlier in work.entries()? {
         work.join(earlier?.0).remove_tree()?;
     }
     check_room(&work, survey.bytes).context("download to another directory")?;
-    Terminal.note(&format!(
+    note(&format!(
         "Downloading {} to {}.",
         words::bytes(survey.bytes),
         escape::path(work.path())
@@ -229,7 +228,7 @@ fn fetch(
             if !backup.has(LARGE_ATTRIBUTES) || restore(&["--exclude-xattr=user.*"]).is_err() {
                 return Err(error);
             }
-            Terminal.note(
+            note(
                 "WARNING: some extended attributes are too large for the download, so those named user.* are left out.",
             );
             Ok(())

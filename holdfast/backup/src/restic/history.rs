@@ -8,8 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use holdfast_cluster::Observer as _;
-use holdfast_cluster::terminal::output::Terminal;
+use holdfast_cluster::terminal::output::note;
 use holdfast_cluster::terminal::target::Target;
 use holdfast_health::status::backups::{Check, State, UnsavedPassword};
 use holdfast_system::clock::unix_ms;
@@ -61,7 +60,7 @@ impl History {
         if history.repository == id && !history.needed.is_subset(&present) {
             let mut check: Check = records.read()?;
             let why = "has found that the previous backup, or one that was kept by name, has gone";
-            Terminal.note(&format!("Warning: the job {why}."));
+            note(&format!("Warning: the job {why}."));
             // The alarm stays until an operator checks the repository, or for a day.
             check.backup_unix_ms = saved.unix_ms();
             check.attempts.end(Some(why.to_owned()), unix_ms());

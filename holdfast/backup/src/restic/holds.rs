@@ -158,13 +158,10 @@ impl Holds {
                 };
                 let call = async {
                     let mut answers = HoldsClient::new(daemon.channel()).import(request).await?.into_inner();
-                    answers.message().await.map(tonic::Response::new)
+                    answers.message().await
                 };
-                expiry_waits = daemon
-                    .answer(IMPORTED_WITHIN, call)
-                    .await?
-                    .context("the answer is empty")?
-                    .expiry_waits;
+                let answer = daemon.within(IMPORTED_WITHIN, call).await?;
+                expiry_waits = answer.context("the answer is empty")?.expiry_waits;
             }
             Ok(expiry_waits)
         })

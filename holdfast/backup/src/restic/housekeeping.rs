@@ -10,8 +10,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_cluster::Observer as _;
-use holdfast_cluster::terminal::output::{Terminal, say};
+use holdfast_cluster::terminal::output::{note, say};
 use holdfast_cluster::terminal::target::Target;
 use holdfast_health::status::backups::{AppendOnly, Attempts, Check, Prune, Share, State};
 use holdfast_health::status::words;
@@ -159,7 +158,7 @@ impl<'a> Housekeeping<'a> {
 
     fn run_check(&self, Share { part, parts }: Share) -> Result<()> {
         // The repository's own server may be pruning.
-        locks::wait(self.repository, Need::SharedAccess, &Terminal)?;
+        locks::wait(self.repository, Need::SharedAccess, note)?;
         let subset = (parts > 0).then(|| format!("--read-data-subset={part}/{parts}"));
         self.repository
             .finish(self.repository.reader(&["check", "--quiet"]).args(subset))
@@ -193,7 +192,7 @@ impl<'a> Housekeeping<'a> {
             ensure!(has_backup, "the repository has no complete backup of this cluster");
             self.run_check(share).or_else(|_| {
                 self.records.write(&Suspect(Some((round.id.clone(), share))))?;
-                Terminal.note("The check has failed. Repeating it, because a backup or the network can disturb it.");
+                note("The check has failed. Repeating it, because a backup or the network can disturb it.");
                 let _ = crossbeam_channel::after(REPEAT_AFTER).recv();
                 self.run_check(share)
             })
@@ -243,7 +242,7 @@ impl<'a> Housekeeping<'a> {
         if ids.is_empty() && (is_append_only || !attempts.is_open()) {
             return Ok(());
         }
-        locks::wait(repository, Need::ExpiredLocksRemoved, &Terminal)?;
+        locks::wait(repository, Need::ExpiredLocksRemoved, note)?;
         // The turn at the backup job makes the backups on all nodes wait during the prune.
         let count = ids.len();
         let _backup_turn = self.records.take_turn(SNAPSHOT, true)?;

@@ -13,9 +13,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_cluster::Observer;
-use holdfast_cluster::observer::Silent;
-use holdfast_cluster::terminal::output::Terminal;
+use holdfast_cluster::terminal::output::note;
 use holdfast_cluster::terminal::target::Target;
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_health::status::backups::{AppendOnly, LastBackup};
@@ -78,7 +76,7 @@ impl Job<'_> {
             arguments.push(self.exclusion(pattern)?);
         }
         if let Some(lacks) = inventory.lacks() {
-            Terminal.note(&format!("Warning: this backup lacks {lacks}."));
+            note(&format!("Warning: this backup lacks {lacks}."));
         }
 
         // Choose between the two ways of tagging, and make the backup.
@@ -93,7 +91,7 @@ impl Job<'_> {
             // Changing a tag shows whether a new repository is append-only. If it is, both of the records that it keeps
             // are `complete`.
             let tags = [&saved.tags[..], &[saved.tree_tag()]].concat();
-            (saved, all) = retag(repository, &saved, &tags, &Terminal)?;
+            (saved, all) = retag(repository, &saved, &tags, note)?;
         }
         History::note_backup(&records, id.clone(), &saved, &all)?;
 
@@ -109,7 +107,7 @@ impl Job<'_> {
             let kept = self
                 .keep
                 .map(|name| format!(" Give it `--keep-tag {KEEP}{name}`, or this backup expires there."));
-            Terminal.note(&format!(
+            note(&format!(
                 "The repository is append-only, so its server must do the pruning, with `restic forget --prune --tag {COMPLETE},{FILE_SYSTEM}{}`.{}",
                 self.file_system_created_ns,
                 kept.unwrap_or_default()
@@ -149,7 +147,7 @@ impl Job<'_> {
         last_number: u64,
     ) -> Result<(Backup, Vec<Backup>)> {
         let repository = self.repository;
-        locks::wait(repository, Need::SharedAccess, &Terminal)?;
+        locks::wait(repository, Need::SharedAccess, note)?;
         let before = repository.all(self.cluster)?;
 
         // Prepare both sets of tags.
@@ -223,7 +221,7 @@ impl Job<'_> {
             let (saved, _) = outcome.and_then(|()| find_new())?;
             complete.extend(saved.has(LARGE_ATTRIBUTES).then(|| LARGE_ATTRIBUTES.to_owned()));
             complete.push(saved.tree_tag());
-            return retag(repository, &saved, &complete, &Terminal).context("marking the backup as complete");
+            return retag(repository, &saved, &complete, note).context("marking the backup as complete");
         }
 
         // The backup is tagged `complete` already, so that must be withdrawn if restic has failed or saved too little.
@@ -232,7 +230,7 @@ impl Job<'_> {
             Err(error) => return outcome.and(Err(error)),
         };
         if let Err(error) = outcome.and_then(|()| ensure_whole(repository, &found.0, drop)) {
-            retag(repository, &found.0, &incomplete, &Terminal)
+            retag(repository, &found.0, &incomplete, note)
                 .with_context(|| format!("{error:#}; marking the backup as incomplete"))?;
             return Err(error);
         }
@@ -241,18 +239,13 @@ impl Job<'_> {
 }
 
 /// Replaces a backup's tags, which gives it another id. Returns the changed backup, and all backups of its host.
-fn retag(
-    repository: &Repository,
-    backup: &Backup,
-    tags: &[String],
-    observer: &dyn Observer,
-) -> Result<(Backup, Vec<Backup>)> {
+fn retag(repository: &Repository, backup: &Backup, tags: &[String], report: fn(&str)) -> Result<(Backup, Vec<Backup>)> {
     // This runs without a lock, because the lock of a node that has just died would block an exclusive one. That is
     // safe, because restic saves the new record before it removes the old one. Newer restic releases lock anyway, and
     // then this waits for the other locks to go.
     let tag = || repository.finish(&mut repository.reader(&["tag", "--set", &tags.join(","), &backup.id]));
     tag().or_else(|error| match error.downcast_ref().map(Failed::code) {
-        Some(LOCKED) => locks::wait(repository, Need::ExclusiveAccess, observer).and_then(|()| tag()),
+        Some(LOCKED) => locks::wait(repository, Need::ExclusiveAccess, report).and_then(|()| tag()),
         _ => Err(error),
     })?;
     // restic only warns if it cannot save the new record or remove the old one, so the result is checked.
@@ -282,7 +275,7 @@ pub(crate) fn release(repository: &Repository, host: &str, name: &str) -> Result
     let kept = repository.all(host)?.into_iter().find(is_kept);
     let kept = kept.with_context(|| format!("no backup is kept as {name:?}; see `holdfast backup list`"))?;
     let tags = kept.tags.iter().filter(|tag| !tag.starts_with(KEEP)).cloned();
-    let (released, all) = retag(repository, &kept, &Vec::from_iter(tags), &Silent)?;
+    let (released, all) = retag(repository, &kept, &Vec::from_iter(tags), |_| ())?;
     ensure!(
         !all.iter().any(is_kept),
         "the backup is still kept, because the repository has not removed its record. Run `restic forget {:.8}` on its server",

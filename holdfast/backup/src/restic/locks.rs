@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
-use holdfast_cluster::Observer;
 use holdfast_system::escape;
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
@@ -69,8 +68,8 @@ pub(super) enum Need {
 }
 
 /// Waits until the need is met, for up to an hour. It returns `Ok` even after that, and the next restic command then
-/// reports the lock.
-pub(super) fn wait(repository: &Repository, need: Need, observer: &dyn Observer) -> Result<()> {
+/// reports the lock. `report` gets a line for the operator when the wait begins.
+pub(super) fn wait(repository: &Repository, need: Need, report: fn(&str)) -> Result<()> {
     let host = rustix::system::uname();
     let mut locks = BTreeMap::new();
     for pauses in 0..PAUSES_MAX {
@@ -90,7 +89,7 @@ pub(super) fn wait(repository: &Repository, need: Need, observer: &dyn Observer)
         }
         if pauses == 0 {
             let hosts = Vec::from_iter(locks.values().map(|lock| escape::printable(&lock.hostname))).join(", ");
-            observer.note(&format!("Waiting for the lock that {hosts} has in the repository."));
+            report(&format!("Waiting for the lock that {hosts} has in the repository."));
         }
         let _ = crossbeam_channel::after(PAUSE).recv();
         for lock in locks.values_mut() {

@@ -8,18 +8,16 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use holdfast_cluster::Observer as _;
 use holdfast_cluster::client::nodes::Nodes;
 use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
 use holdfast_cluster::server::file_copy::tree::put_entry;
 use holdfast_cluster::server::file_copy::{own_access, put};
 use holdfast_cluster::server::local_directories::binds;
-use holdfast_cluster::terminal::output::Terminal;
+use holdfast_cluster::terminal::output::note;
 use holdfast_config::recordings::Archive;
 use holdfast_config::{Config, UnitControl, link_target, text};
 use holdfast_health::status::Record;
 use holdfast_health::status::view::Cluster;
-use holdfast_proto::control::ListClassesRequest;
 use holdfast_system::escape;
 use holdfast_system::safe_path::{RootedPath, unless_missing};
 use serde::{Deserialize, Serialize};
@@ -90,9 +88,7 @@ impl Site {
     async fn gather(socket: &Path) -> Result<Self> {
         let daemon = Daemon::connect(socket.to_owned()).await?;
         let status = daemon.cluster().await?;
-        let classes = daemon
-            .answer(ANSWER_WITHIN, daemon.client().list_classes(ListClassesRequest {}))
-            .await?;
+        let classes = daemon.classes(ANSWER_WITHIN).await?;
         let cluster = Cluster::of(&status);
         let own = &cluster.asked().context("the daemon does not describe itself")?.status;
         let mut site = Self {
@@ -198,7 +194,7 @@ impl SiteFiles {
         unless_missing(this.directory.remove_tree())?;
         this.directory.create_directory()?;
         if let Err(error) = this.fill(snapshot, socket) {
-            Terminal.note(&format!(
+            note(&format!(
                 "Warning: this backup has all data, but not all of the server's settings: {error:#}"
             ));
             this.lacks = Some(format!("some of the server's settings or lists: {error:#}"));

@@ -11,8 +11,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_cluster::commands::screen::Screen;
-use holdfast_cluster::procedure::Console as _;
+use holdfast_cluster::terminal::output::tell;
 use holdfast_health::status::words;
 use holdfast_setup::import::attributes;
 use holdfast_system::clock::unix_ms;
@@ -43,10 +42,6 @@ pub(crate) struct Standalone<'a> {
     /// The absolute path of `--to`.
     pub to: &'a Path,
     pub options: &'a Options,
-}
-
-fn say(line: &str) {
-    Screen::default().say(line);
 }
 
 /// What the selected part of a backup contains.
@@ -105,7 +100,7 @@ impl Standalone<'_> {
         );
         let age = words::duration(unix_ms().saturating_sub(backup.unix_ms()) / 1000);
         let age = (!backup.is_in_future(now())).then(|| format!(" It is {age} old."));
-        say(&format!(
+        tell(&format!(
             "Restoring backup {backup} into {name}.{}",
             age.unwrap_or_default()
         ));
@@ -113,7 +108,7 @@ impl Standalone<'_> {
         // Check the backup and the free space, and show what the PBX needs, before anything is written.
         let selection = Selection::new(self.to, &[], &self.options.except)?;
         let site = Site::of(self.repository, backup).unwrap_or_else(|error| {
-            say(&format!(
+            tell(&format!(
                 "WARNING: the backup's description of the server cannot be read: {error:#}."
             ));
             None
@@ -126,7 +121,7 @@ impl Standalone<'_> {
         describe(site.as_ref(), &contents);
         if self.options.dry_run {
             self.describe_holds(backup)?;
-            say("Nothing was changed, because this was a dry run.");
+            tell("Nothing was changed, because this was a dry run.");
             return Ok(());
         }
         work.create_directory()?;
@@ -226,14 +221,14 @@ impl Standalone<'_> {
     fn describe_holds(&self, backup: &Backup) -> Result<()> {
         let holds = Holds::of(self.repository, backup)?;
         let lines = holds.describe(true);
-        lines.iter().for_each(|line| say(line));
+        lines.iter().for_each(|line| tell(line));
         if !lines.is_empty() {
-            say(
+            tell(
                 "Nothing enforces these holds in a plain directory. A later cluster without the old archive needs them set again.",
             );
         }
         if holds.may_lack_some() {
-            say("WARNING: the backups do not list all legal holds. Only the archive has them, if there were any.");
+            tell("WARNING: the backups do not list all legal holds. Only the archive has them, if there were any.");
         }
         Ok(())
     }
@@ -262,11 +257,10 @@ impl Standalone<'_> {
                 }
             })?;
             if has_recordings {
-                let mut filter = Filter::new(repository, backup, &files, work, &Screen::default())?;
-                let archives =
-                    filter.ask_backups(repository, backup, self.options.without_archive, &Screen::default())?;
+                let mut filter = Filter::new(repository, backup, &files, work)?;
+                let archives = filter.ask_backups(repository, backup, self.options.without_archive)?;
                 filter.ask_archives(&archives)?;
-                filter.apply()?.iter().for_each(|line| say(line));
+                filter.apply()?.iter().for_each(|line| tell(line));
             }
             anyhow::Ok(files)
         };
@@ -312,7 +306,7 @@ impl Standalone<'_> {
             );
         }
         rustix::fs::syncfs(target.open_directory()?)?;
-        say(
+        tell(
             "The database and the settings are restored and verified. Make sure that the old site is off, then start the PBX.",
         );
         self.describe_holds(backup)?;
@@ -331,7 +325,7 @@ impl Standalone<'_> {
             merge(&verified("recordings", files)?, target, Pbx::MayRun)?;
             rustix::fs::syncfs(target.open_directory()?)?;
         }
-        say("The restore is complete.");
+        tell("The restore is complete.");
         Ok(())
     }
 
@@ -362,9 +356,9 @@ impl Standalone<'_> {
             .arg(directory.path_for_child())
             .output_to(Output::Discarded);
         if self.repository.finish(&mut restore).is_err() {
-            say("WARNING: some of the server's own files are damaged. Do not use those that restic has named.");
+            tell("WARNING: some of the server's own files are damaged. Do not use those that restic has named.");
         }
-        say(&format!(
+        tell(&format!(
             "The server's own files, such as its compose file, are in {}/{}.",
             escape::path(path),
             site::DIRECTORY
@@ -374,13 +368,13 @@ impl Standalone<'_> {
 }
 
 fn describe(site: Option<&Site>, contents: &Contents) {
-    say("The PBX needs:");
+    tell("The PBX needs:");
     let unknown = ["The same software and address as before. This backup tells neither.".to_owned()];
     site.map_or(&unknown[..], |site| &site.needs)
         .iter()
-        .for_each(|line| say(&format!("  {line}")));
+        .for_each(|line| tell(&format!("  {line}")));
     let owners = Vec::from_iter(contents.owners.iter().map(|(uid, gid)| format!("{uid}:{gid}")));
-    say(&format!(
+    tell(&format!(
         "  Owners of the files, as user id:group id: {}",
         owners.join(" ")
     ));

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use anyhow::{Context as _, Result};
-use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
+use holdfast_cluster::client::{self, ANSWER_WITHIN, Daemon, block_on};
 use holdfast_cluster::server::SETTINGS_FILE;
 use holdfast_cluster::terminal::target::Target;
 use holdfast_config::defaults::CONFIG_FILE;
@@ -68,7 +68,7 @@ impl Records {
     }
 
     pub(super) fn read<T: State>(&self) -> Result<T> {
-        let status = block_on(async { Daemon::connect(self.socket.clone()).await?.cluster().await })?;
+        let status = block_on(client::status(&self.socket))?;
         Ok(if self.is_timer_repository {
             T::of(&Cluster::of(&status).orders)
         } else {
@@ -84,12 +84,9 @@ impl Records {
             name: T::NAME.to_owned(),
             value: serde_json::to_string(state)?,
         };
-        block_on(async {
-            let daemon = Daemon::connect(self.socket.clone()).await?;
-            let mut client = JobsClient::new(daemon.channel());
-            daemon.answer(ANSWER_WITHIN, client.set_state(state)).await?;
-            Ok(())
-        })
+        let request = async |to| JobsClient::new(to).set_state(state).await;
+        client::ask(&self.socket, ANSWER_WITHIN, request)?;
+        Ok(())
     }
 
     /// Takes the turn at a job. Returns `None` if the job is running and `wait` is false.

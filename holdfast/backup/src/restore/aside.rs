@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use holdfast_cluster::client::classes::CLASS;
+use holdfast_cluster::commands::classes::change::CLASS;
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_system::escape;
 use holdfast_system::safe_path::{RootedPath, walk};

@@ -9,8 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use holdfast_cluster::Observer;
-use holdfast_cluster::client::classes::{CLASS, apply_below};
+use holdfast_cluster::commands::classes::change::{CLASS, apply_below};
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_proto::control::{Classes, GivenClass};
 use holdfast_system::escape;
@@ -79,7 +78,7 @@ impl SavedClasses {
 
     /// Sets the classes, on the directories and on what is in them. This must come after `clear_way`, and before the
     /// copy, whose files inherit the class. The directories that it creates get their attributes from that copy.
-    pub(crate) fn apply(&self, comparison: &Comparison<'_>, present: &Classes, observer: &dyn Observer) -> Result<()> {
+    pub(crate) fn apply(&self, comparison: &Comparison<'_>, present: &Classes) -> Result<()> {
         let mount = comparison.mount;
         let missing = self.missing(present);
         let mut own = HashSet::from_iter(present.given.iter().map(|given| given.inode));
@@ -107,7 +106,7 @@ impl SavedClasses {
                 directory.create_directories(&mut |_| Ok(()))?;
                 directory.node()?.set_attribute(CLASS, class.as_bytes())?;
                 // The preview has named the paths that are too deep.
-                anyhow::Ok(apply_below(&directory, class, &own, observer)?)
+                anyhow::Ok(apply_below(&directory, class, &own)?)
             };
             set(mount.join(path)).with_context(|| format!("giving ./{shown} the class {class}"))?;
         }

@@ -13,7 +13,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use holdfast_cluster::Observer;
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_proto::control::Classes;
 use holdfast_setup::import::{self, DeepPaths, Exclusions};
@@ -309,7 +308,7 @@ impl Comparison<'_> {
 
     /// Copies the backup into the mount. `paths` is the result of `clear_way`. A file that has appeared since then is
     /// set aside too.
-    pub fn copy(&self, plan: &Plan, paths: HashSet<PathBuf>, restore: &str, observer: &dyn Observer) -> Result<()> {
+    pub fn copy(&self, plan: &Plan, paths: HashSet<PathBuf>, restore: &str) -> Result<()> {
         let exclusions = Exclusions {
             paths,
             attributes: plan.ancestors_of_selection.clone(),
@@ -317,7 +316,7 @@ impl Comparison<'_> {
             removal: Some(&|file| aside::move_file(self.mount, restore, file)),
         };
         let last = true;
-        import::copy_tree(self.backup, self.mount, &exclusions, last, observer)
+        import::copy_tree(self.backup, self.mount, &exclusions, last)
     }
 
     /// Returns a path of the form `NAME.before-restore-N.EXT` that neither the mount nor the backup has.

@@ -235,9 +235,7 @@ fn a_tree_that_is_too_deep_is_named_and_left_alone() {
     let plan = comparison.plan().unwrap();
     assert!(plan.describe(false).contains("the directory \"uploads/d/d"));
     let excluded = comparison.clear_way(&plan, "first").unwrap();
-    comparison
-        .copy(&plan, excluded, "first", &holdfast_cluster::observer::Silent)
-        .unwrap();
+    comparison.copy(&plan, excluded, "first").unwrap();
     assert!(mount.join(&deep).exists() && mount.join("other").exists());
 }
 

@@ -15,7 +15,7 @@ use holdfast_proto::control::{AgentReport, UnitStatus};
 use holdfast_system::clock::Stopwatch;
 use holdfast_system::escape::printable;
 
-use crate::client::Daemon;
+use crate::client;
 use crate::error::{Error, Result};
 
 pub const POLL: Duration = Duration::from_millis(200);
@@ -141,7 +141,7 @@ impl Waiter {
     ) -> Result<()> {
         let began = Stopwatch::start();
         loop {
-            let state = match async { Daemon::connect(socket.to_owned()).await?.cluster().await }.await {
+            let state = match client::status(socket).await {
                 Ok(status) => judge(&Cluster::of(&status)),
                 Err(error) if is_forbidden(socket) => return Err(error),
                 Err(error) => State::Stalled(error.to_string()),

@@ -10,14 +10,13 @@ use holdfast_health::status::view::Cluster;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_system::escape::printable;
 
+use crate::client::block_on;
 use crate::client::nodes::Nodes;
 use crate::commands::idle::WhenIdle;
 use crate::commands::outcome::parse_timeout;
-use crate::commands::screen::{Flags, Screen};
-use crate::procedure::Ended;
 use crate::procedure::restart::{NAME, Restart};
+use crate::procedure::{Context, Ended, Flags};
 use crate::terminal::output::say;
-use crate::terminal::target;
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -80,10 +79,6 @@ pub fn restart_outdated(config: &Config) -> Result<()> {
 
 /// Fails if a restart of all nodes could not begin. This is a silent dry run, so it prints and changes nothing.
 pub fn ensure_restart_can_begin(config: &Config) -> Result<()> {
-    let screen = Screen {
-        is_quiet: true,
-        ..Screen::default()
-    };
     let flags = Flags {
         dry_run: true,
         yes: false,
@@ -92,18 +87,19 @@ pub fn ensure_restart_can_begin(config: &Config) -> Result<()> {
         all: true,
         ..WITHOUT_OPTIONS
     };
-    restart.run(&screen.bare_context(config.file.clone(), config.socket.clone(), flags)?)?;
+    let mut context = Context::new(&config.file, &config.socket, flags)?;
+    context.is_quiet = true;
+    restart.run(&context)?;
     Ok(())
 }
 
 fn run(restart: &Restart, config: &Config, dry_run: bool) -> Result<()> {
-    let screen = Screen::default();
     let flags = Flags { dry_run, yes: false };
-    let ended = restart.run(&screen.context_at(NAME, config.file.clone(), config.socket.clone(), flags)?);
+    let ended = restart.run(&Context::new(&config.file, &config.socket, flags)?.undo_on_interrupt(NAME));
     let advice = "See `holdfast status`, then run `holdfast cluster restart` again.";
     if ended.map_err(|error| anyhow!("{error:#}\n{advice}"))? == Ended::Done {
         say("Every node runs its installed package and configuration.")?;
-        target::run(summarize(config))?;
+        block_on(summarize(config))?;
     }
     Ok(())
 }

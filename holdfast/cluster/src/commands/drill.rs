@@ -5,9 +5,8 @@ use std::process::ExitCode;
 use clap::Args;
 use serde_json::json;
 
-use crate::commands::drill_report::to_json;
-use crate::commands::screen::{Flags, Screen};
-use crate::procedure::{Ended, drill};
+use crate::procedure::drill_report::to_json;
+use crate::procedure::{Context, Ended, Flags, drill};
 use crate::terminal::output::say;
 use crate::terminal::target::Target;
 
@@ -51,19 +50,13 @@ impl Drill {
     }
 
     pub fn run(self) -> anyhow::Result<ExitCode> {
-        let screen = Screen {
-            is_quiet: self.json,
-            ..Screen::default()
-        };
         let flags = Flags {
             dry_run: self.dry_run,
             yes: self.yes,
         };
-        let context = screen.context(drill::NAME, &self.target, flags)?;
-        let results = || {
-            let drills = screen.drills.lock();
-            drills.iter().map(to_json).collect::<Vec<_>>()
-        };
+        let mut context = Context::of(&self.target, flags)?.undo_on_interrupt(drill::NAME);
+        context.is_quiet = self.json;
+        let results = || context.drills.lock().iter().map(to_json).collect::<Vec<_>>();
         if !self.all {
             let has_passed = drill::once(&context)?;
             for result in results().iter().filter(|_| self.json) {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::client::idle::{self, Interrupts};
-use crate::commands::interruption;
 use crate::error::Result;
+use crate::terminal::interruption;
 use crate::terminal::output::say;
 use crate::terminal::target::Target;
 

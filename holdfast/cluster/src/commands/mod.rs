@@ -3,11 +3,8 @@
 pub mod classes;
 pub mod cluster;
 pub mod drill;
-pub(crate) mod drill_report;
 pub mod idle;
-pub mod interruption;
 pub mod operate;
 pub mod outcome;
-pub mod screen;
 pub mod switchover;
 pub mod wait;

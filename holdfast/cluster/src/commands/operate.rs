@@ -24,14 +24,14 @@ use holdfast_system::escape::printable;
 use crate::client::idle::Interrupts;
 use crate::client::outcome::{State, Waiter};
 use crate::client::pbx::{is_working, obstacle_to_start, surveyed_status, wait_until_running, wait_until_stopped};
-use crate::client::{self, Daemon};
+use crate::client::{self, Daemon, block_on};
 use crate::commands::idle::WhenIdle;
-use crate::commands::interruption;
 use crate::commands::outcome::WaitForPbx;
 use crate::error::{Error, Result};
 use crate::procedure::upgrade;
+use crate::terminal::interruption;
 use crate::terminal::output::say;
-use crate::terminal::target::{self, Target, block_on};
+use crate::terminal::target::Target;
 
 /// How long a drain waits for a switchover that makes no progress. A node waits up to 30 s between two attempts to hand
 /// the role over.
@@ -98,8 +98,8 @@ impl Pbx {
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Accept(accept) => block_on(accept.run())?,
-            Self::Sync(sync) => target::run(sync.run())?,
-            Self::Local(local) => target::run(local.run())?,
+            Self::Sync(sync) => block_on(sync.run(&sync.target.load_config()?))?,
+            Self::Local(local) => block_on(local.run(&local.target.load_config()?))?,
             Self::Stop(target) => block_on(stop(&target))?,
             Self::Start(target) => block_on(start(&target))?,
             Self::Restart { name, idle, target } => match name {
@@ -256,7 +256,7 @@ impl Drain {
 }
 
 pub fn clear(target: &Target) -> Result<()> {
-    let status = block_on(client::status(&target.resolve()?))?;
+    let status = target.status()?;
     block_on(give(target, &[(Key::Clear, true)]))?;
     // Clearing accepts these problems for good. Name them, because the operator may have run the command for another
     // reason.

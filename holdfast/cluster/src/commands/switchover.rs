@@ -3,13 +3,13 @@
 use clap::Args;
 use holdfast_proto::control::SwitchoverRequest;
 
-use crate::client::Daemon;
 use crate::client::idle::Interrupts;
+use crate::client::{Daemon, block_on};
 use crate::commands::idle::WhenIdle;
 use crate::commands::outcome::WaitForPbx;
 use crate::error::Result;
 use crate::terminal::output::say;
-use crate::terminal::target::{Target, block_on};
+use crate::terminal::target::Target;
 
 #[derive(Args)]
 pub struct Switchover {

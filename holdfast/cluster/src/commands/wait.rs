@@ -6,11 +6,12 @@ use clap::Args;
 use holdfast_health::status::Health;
 use holdfast_health::status::view::Cluster;
 
+use crate::client::block_on;
 use crate::client::outcome::{State, Waiter, readiness};
 use crate::commands::outcome::parse_timeout;
 use crate::error::Result;
 use crate::terminal::output::say;
-use crate::terminal::target::{Target, block_on};
+use crate::terminal::target::Target;
 
 /// Wait until the cluster is healthy, or until a node is ready
 ///

@@ -20,7 +20,7 @@ use holdfast_proto::setup::RestartRequest;
 use super::Context;
 use crate::client::nodes::Nodes;
 use crate::client::outcome::{State, Waiter, readiness};
-use crate::client::{block_on, configure, pbx};
+use crate::client::{self, block_on, configure, pbx};
 use crate::procedure::files::Files;
 
 const DIFF_WITHIN: Duration = Duration::from_secs(20);
@@ -31,13 +31,13 @@ const DIFF_BYTES_MAX: usize = 64 << 20;
 const ROLE_SETTLES_WITHIN: Duration = Duration::from_secs(30);
 
 /// Fetches the cluster's status from this node's daemon, and applies a check to it.
-pub fn judge(cx: &Context<'_>, judge: impl FnOnce(&Cluster<'_>) -> State) -> Result<State> {
+pub fn judge(cx: &Context, judge: impl FnOnce(&Cluster<'_>) -> State) -> Result<State> {
     Ok(judge(&Cluster::of(&cx.status()?)))
 }
 
 /// Checks that no procedure is unfinished on any node, except the one named `own` on this node. A node that is down is
 /// ignored, because it runs nothing and other guards report it.
-pub(crate) fn no_other_procedure(cx: &Context<'_>, own: &str) -> Result<State> {
+pub(crate) fn no_other_procedure(cx: &Context, own: &str) -> Result<State> {
     let advice = "Only one procedure runs at a time; see `holdfast status`";
     for other in Files::unfinished(&cx.config_file)?
         .iter()
@@ -101,17 +101,16 @@ pub(crate) fn no_maintenance(cluster: &Cluster<'_>) -> State {
 /// effect that contradict each other. It also fails if a node has been removed.
 ///
 /// A node whose release cannot report its file is not compared, and a node that is down is reported by `nodes_up`.
-pub(crate) fn files_agree(cx: &Context<'_>) -> Result<State> {
+pub(crate) fn files_agree(cx: &Context) -> Result<State> {
     if let Some(node) = cx.config()?.cluster.nodes.iter().find(|node| node.removed) {
         let why = "was removed, so restarting another node would stop the cluster. Replace it first";
         return Ok(State::Failed(format!("{} {why}", node.name)));
     }
-    let nodes = block_on(async {
-        let daemon = cx.daemon().await?;
-        let mut client = CoordinatorClient::new(daemon.channel()).max_decoding_message_size(DIFF_BYTES_MAX);
-        daemon.answer(DIFF_WITHIN, client.diff(DiffRequest {})).await
-    })?
-    .nodes;
+    let request = async |to| {
+        let mut coordinator = CoordinatorClient::new(to).max_decoding_message_size(DIFF_BYTES_MAX);
+        coordinator.diff(DiffRequest {}).await
+    };
+    let nodes = client::ask(&cx.socket, DIFF_WITHIN, request)?.nodes;
     // `[recordings]` takes effect without a restart. Its defaults depend on the release, so equal files may seem to
     // differ there in the middle of an upgrade.
     let mut shared = nodes
@@ -165,7 +164,7 @@ pub fn is_stopped_by_another(cluster: &Cluster<'_>, owner: Option<Owner<'_>>) ->
 
 /// Gives (`on`) or ends a procedure's orders. A request to give no orders is still sent, because it makes the daemon
 /// look for the marker of a restore.
-pub(crate) fn set_orders(cx: &Context<'_>, owner: Option<Owner<'_>>, keys: &[String], on: bool) -> Result<()> {
+pub(crate) fn set_orders(cx: &Context, owner: Option<Owner<'_>>, keys: &[String], on: bool) -> Result<()> {
     block_on(async {
         let daemon = cx.daemon().await?;
         let mut keys = keys.to_vec();
@@ -189,7 +188,7 @@ pub(crate) fn set_orders(cx: &Context<'_>, owner: Option<Owner<'_>>, keys: &[Str
 }
 
 /// Stores on a quorum which of this node's procedures have ended, and returns the register as that quorum has it.
-pub(crate) fn exchange_ends(cx: &Context<'_>) -> Result<Orders> {
+pub(crate) fn exchange_ends(cx: &Context) -> Result<Orders> {
     let request = OrderRequest {
         of_procedure: true,
         records_ends: true,
@@ -199,7 +198,7 @@ pub(crate) fn exchange_ends(cx: &Context<'_>) -> Result<Orders> {
 }
 
 /// Switches over, to the best standby if `to` is empty, unless `wanted` accepts the node that is active.
-pub fn switch(cx: &Context<'_>, to: &str, wanted: impl Fn(&str) -> bool) -> Result<()> {
+pub fn switch(cx: &Context, to: &str, wanted: impl Fn(&str) -> bool) -> Result<()> {
     block_on(async {
         // First let any switchover or election end that is under way.
         let has_settled = |cluster: &Cluster<'_>| active_is(cluster, |_| true);
@@ -225,14 +224,14 @@ pub fn switch(cx: &Context<'_>, to: &str, wanted: impl Fn(&str) -> bool) -> Resu
     })
 }
 
-pub async fn request_apply(cx: &Context<'_>, request: ApplyRequest) -> Result<ApplyAnswer> {
+pub async fn request_apply(cx: &Context, request: ApplyRequest) -> Result<ApplyAnswer> {
     let daemon = cx.daemon().await?;
     let mut client = CoordinatorClient::new(daemon.channel()).max_decoding_message_size(DIFF_BYTES_MAX);
     Ok(daemon.answer(configure::WITHIN, client.apply(request)).await?)
 }
 
 /// Applies a configuration despite its warnings, which the guards have dealt with.
-pub async fn apply(cx: &Context<'_>, text: &str, dry_run: bool) -> Result<()> {
+pub async fn apply(cx: &Context, text: &str, dry_run: bool) -> Result<()> {
     let request = ApplyRequest {
         text: Some(text.to_owned()),
         dry_run,
@@ -304,20 +303,20 @@ async fn observe(nodes: &Nodes<'_>, index: usize) -> Observed {
     }
 }
 
-pub fn observe_all(cx: &Context<'_>) -> Result<[Observed; 3]> {
+pub fn observe_all(cx: &Context) -> Result<[Observed; 3]> {
     let config = cx.config()?;
     let nodes = Nodes(&config);
     block_on(async { Ok(tokio::join!(observe(&nodes, 0), observe(&nodes, 1), observe(&nodes, 2)).into()) })
 }
 
-pub fn observe_one(cx: &Context<'_>, node: usize) -> Result<Observed> {
+pub fn observe_one(cx: &Context, node: usize) -> Result<Observed> {
     let config = cx.config()?;
     block_on(async { Ok(observe(&Nodes(&config), node).await) })
 }
 
 /// Checks that all nodes are up and one is active. `due` has the nodes that await a restart, each with its instance
 /// before that restart. Any other standby must also be able to take over, so a bad package reaches only one node.
-pub(crate) fn nodes_up(cx: &Context<'_>, due: &[(usize, u64)]) -> Result<State> {
+pub(crate) fn nodes_up(cx: &Context, due: &[(usize, u64)]) -> Result<State> {
     let all = observe_all(cx)?;
     let obstacle = |(index, node): (usize, &Observed)| {
         let not_ready = node
@@ -334,7 +333,7 @@ pub(crate) fn nodes_up(cx: &Context<'_>, due: &[(usize, u64)]) -> Result<State> 
 }
 
 /// Checks that a node is ready, needs no restart, and has another instance than `before`.
-pub(crate) fn restarted(cx: &Context<'_>, node: usize, before: Option<u64>) -> Result<State> {
+pub(crate) fn restarted(cx: &Context, node: usize, before: Option<u64>) -> Result<State> {
     let observed = observe_one(cx, node)?;
     let name = &cx.config()?.cluster.nodes[node].name;
     let is_same = (before == Some(observed.instance)).then(|| format!("{name} has not been restarted"));
@@ -348,7 +347,7 @@ pub(crate) fn restarted(cx: &Context<'_>, node: usize, before: Option<u64>) -> R
 
 /// Asks a node to restart Holdfast, or tells the operator how to if it cannot. With `in_place`, the node may be active
 /// or needed for the quorum, provided that the PBX is kept stopped.
-pub fn restart(cx: &Context<'_>, node: usize, in_place: bool) -> Result<()> {
+pub fn restart(cx: &Context, node: usize, in_place: bool) -> Result<()> {
     let config = cx.config()?;
     let nodes = Nodes(&config);
     let observed = observe_one(cx, node)?;

@@ -15,7 +15,7 @@ use holdfast_proto::failover::{DrillRequest, DrillResult};
 use serde::{Deserialize, Serialize};
 
 use super::session::{AfterInterruption, Session};
-use super::{Context, Ended, cluster};
+use super::{Context, Ended, cluster, drill_report};
 use crate::client::block_on;
 use crate::client::outcome::{State, Waiter, every_node_ready, wait_for_takeover};
 use crate::procedure::job;
@@ -34,7 +34,7 @@ const REJOINS_WITHIN: Duration = Duration::from_secs(120);
 const GUARDS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Asks the daemon for a drill, shows its steps as they happen, and returns its result.
-fn request_drill(cx: &Context<'_>, request: DrillRequest) -> Result<DrillResult> {
+fn request_drill(cx: &Context, request: DrillRequest) -> Result<DrillResult> {
     block_on(async {
         let daemon = cx.daemon().await?;
         let mut events = daemon
@@ -52,7 +52,7 @@ fn request_drill(cx: &Context<'_>, request: DrillRequest) -> Result<DrillResult>
 
 /// Makes the named node fail, or the active one if the name is empty, and shows the result. The drill passes only if
 /// the PBX then serves; otherwise the result's `failure` says why.
-fn fail_node(cx: &Context<'_>, active: String) -> Result<DrillResult> {
+fn fail_node(cx: &Context, active: String) -> Result<DrillResult> {
     let mut result = request_drill(cx, DrillRequest { active, dry_run: false })?;
     if result.failure.is_empty()
         && let Err(error) = wait_for_same_service(cx, &result.to)
@@ -66,12 +66,13 @@ fn fail_node(cx: &Context<'_>, active: String) -> Result<DrillResult> {
     if let Some(why) = why_not_started(&Cluster::of(&status)).filter(|_| result.failure.is_empty()) {
         result.failure = why;
     }
-    cx.console.show_drill(&result);
+    cx.say(drill_report::to_text(&result).trim_end());
+    cx.drills.lock().push(result.clone());
     Ok(result)
 }
 
 /// Waits until the PBX serves on `node`, with all the TCP ports that it had before.
-fn wait_for_same_service(cx: &Context<'_>, node: &str) -> crate::error::Result<()> {
+fn wait_for_same_service(cx: &Context, node: &str) -> crate::error::Result<()> {
     block_on(wait_for_takeover(&cx.socket, node, None, &cx.show()))?;
     block_on(Waiter::new(PORTS_WITHIN).run(&cx.socket, &cx.show(), has_its_ports))
 }
@@ -93,7 +94,7 @@ fn has_its_ports(cluster: &Cluster<'_>) -> State {
     }
 }
 
-fn confirm(cx: &Context<'_>, who: &str) -> Result<()> {
+fn confirm(cx: &Context, who: &str) -> Result<()> {
     cx.confirm(
         &format!("This makes {who} fail. Its PBX is killed, and calls are interrupted.\nContinue?"),
         "the drill was not confirmed; nothing was changed. Answer yes, or pass --yes",
@@ -102,7 +103,7 @@ fn confirm(cx: &Context<'_>, who: &str) -> Result<()> {
 
 /// Drills the active node, and returns whether it has passed. The daemon does this in one action, so there is no record
 /// to continue.
-pub fn once(cx: &Context<'_>) -> Result<bool> {
+pub fn once(cx: &Context) -> Result<bool> {
     block_on(Waiter::new(GUARDS_WITHIN).run(&cx.socket, &|_| Ok(()), cluster::none_is_running))?;
     let request = DrillRequest {
         dry_run: true,
@@ -116,12 +117,12 @@ pub fn once(cx: &Context<'_>) -> Result<bool> {
         return Ok(true);
     }
     confirm(cx, &format!("the active node {active}"))?;
-    cx.console.warn_of_interruption(&cx.socket);
+    cx.warn_of_interruption();
     Ok(fail_node(cx, active)?.failure.is_empty())
 }
 
 /// Drills every node. It returns the node that was active at first, and how the tour has ended or why it has failed.
-pub fn all(cx: &Context<'_>) -> Result<(String, Result<Ended, String>)> {
+pub fn all(cx: &Context) -> Result<(String, Result<Ended, String>)> {
     let session = Session::open(cx, NAME)?;
     let status = cx.status()?;
     let servers = Cluster::of(&status)
@@ -147,7 +148,7 @@ pub struct Tour {
 impl job::Job for Tour {
     const KEY: &str = "Drill";
 
-    fn act(&mut self, cx: &Context<'_>, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
+    fn act(&mut self, cx: &Context, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
         match action {
             Action::Confirm => confirm(cx, "each node in turn"),
             Action::Drill => self.drill_next(cx),
@@ -155,7 +156,7 @@ impl job::Job for Tour {
         }
     }
 
-    fn check(&mut self, cx: &Context<'_>, check: &Check) -> Result<State> {
+    fn check(&mut self, cx: &Context, check: &Check) -> Result<State> {
         match check {
             Check::DrillIsPossible => cluster::judge(cx, is_possible),
             Check::Drilled(count) => Ok(State::once(self.passed >= *count, "the drill has not passed")),
@@ -212,7 +213,7 @@ impl Tour {
         self.passed += 1;
     }
 
-    fn drill_next(&mut self, cx: &Context<'_>) -> Result<()> {
+    fn drill_next(&mut self, cx: &Context) -> Result<()> {
         let active = cx.status()?.active;
         let Some(node) = self.next(&active).cloned() else {
             return Ok(());

@@ -19,15 +19,15 @@ pub trait Job: Serialize + DeserializeOwned {
     /// The key under which the record has the job.
     const KEY: &str;
 
-    fn act(&mut self, cx: &Context<'_>, action: &Action, owner: Option<Owner<'_>>) -> Result<()>;
+    fn act(&mut self, cx: &Context, action: &Action, owner: Option<Owner<'_>>) -> Result<()>;
 
     /// Evaluates a check that procedures do not share.
-    fn check(&mut self, _cx: &Context<'_>, check: &Check) -> Result<State> {
+    fn check(&mut self, _cx: &Context, check: &Check) -> Result<State> {
         bail!("this procedure has no check {check:?}")
     }
 
     /// Evaluates a shared check that has another meaning for this job. Returns `None` for every other check.
-    fn check_instead(&self, _cx: &Context<'_>, _check: &Check, _owner: Option<Owner<'_>>) -> Result<Option<State>> {
+    fn check_instead(&self, _cx: &Context, _check: &Check, _owner: Option<Owner<'_>>) -> Result<Option<State>> {
         Ok(None)
     }
 
@@ -42,7 +42,7 @@ pub trait Job: Serialize + DeserializeOwned {
     }
 
     /// Ends what must not outlast a procedure that the operator forgets. The record may be unreadable.
-    fn forget(_cx: &Context<'_>) -> Result<()> {
+    fn forget(_cx: &Context) -> Result<()> {
         Ok(())
     }
 }

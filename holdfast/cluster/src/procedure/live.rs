@@ -7,9 +7,8 @@ use anyhow::{Context as _, Result};
 use holdfast_health::status::view::Cluster;
 use holdfast_health::status::{End, Owner};
 use holdfast_proto::control::Orders;
-use holdfast_proto::snapshot::backups_client::BackupsClient;
+use holdfast_proto::snapshot::FinishedCommand;
 use holdfast_proto::snapshot::record_request::Fact;
-use holdfast_proto::snapshot::{FinishedCommand, RecordRequest};
 use holdfast_system::clock::{Clock, Stopwatch};
 use holdfast_system::escape;
 
@@ -19,15 +18,16 @@ use super::watchdog::Watchdog;
 use super::{Context, cluster};
 use crate::client::nodes::Nodes;
 use crate::client::outcome::{POLL, State, every_node_ready};
-use crate::client::{ANSWER_WITHIN, block_on, pbx};
+use crate::client::{self, block_on, pbx};
 use crate::procedure::files::{Files, Request};
 use crate::procedure::runner::{Action, Check, KnownEnd, Procedure, System};
+use crate::terminal::{background, output, progress};
 
 /// A daemon that has just started needs a moment to reach its peers.
 const QUORUM_WITHIN: Duration = Duration::from_secs(5);
 
 pub(crate) struct Live<'a, J> {
-    cx: &'a Context<'a>,
+    cx: &'a Context,
     files: &'a Files,
     watchdog: &'a Watchdog,
     id: u64,
@@ -50,7 +50,7 @@ pub(crate) struct Live<'a, J> {
 
 impl<'a, J: Job> Live<'a, J> {
     pub(crate) fn new(
-        cx: &'a Context<'a>,
+        cx: &'a Context,
         files: &'a Files,
         watchdog: &'a Watchdog,
         procedure: &Procedure,
@@ -78,15 +78,7 @@ impl<'a, J: Job> Live<'a, J> {
     /// Adds an event to the cluster's history. Errors are ignored, because the daemon may be down, and
     /// that must not fail the procedure.
     pub(crate) fn record_event(&self, command: FinishedCommand) {
-        let request = RecordRequest {
-            fact: Some(Fact::Finished(command)),
-        };
-        let _ = block_on(async {
-            let daemon = self.cx.daemon().await?;
-            daemon
-                .answer(ANSWER_WITHIN, BackupsClient::new(daemon.channel()).record(request))
-                .await
-        });
+        let _ = client::record(&self.cx.socket, Fact::Finished(command));
     }
 
     /// Notes the end of the outage, given the time at which the PBX last started. A time before the outage's beginning
@@ -179,9 +171,9 @@ impl<J: Job> System for Live<'_, J> {
         };
         self.watchdog.set_waiting(false);
         self.has_surveyed = false;
-        cx.console.clear_progress();
+        progress::clear();
         if *action == Action::Confirm && done.is_ok() {
-            cx.console.detach();
+            detach();
         }
         done
     }
@@ -266,9 +258,9 @@ impl<J: Job> System for Live<'_, J> {
     }
 
     fn say_briefly(&mut self, line: &str) -> bool {
-        let is_terminal = self.cx.console.shows_progress();
+        let is_terminal = progress::is_shown();
         if is_terminal {
-            self.cx.console.progress(0, 0, escape::printable(line));
+            progress::show(0, 0, escape::printable(line));
         } else {
             self.cx.say(line);
         }
@@ -276,7 +268,18 @@ impl<J: Job> System for Live<'_, J> {
     }
 
     fn warn_of_interruption(&mut self) -> bool {
-        self.cx.console.warn_of_interruption(&self.cx.socket)
+        self.cx.warn_of_interruption()
+    }
+}
+
+/// Detaches this process from the terminal. It is called once the procedure is confirmed, after which nothing that
+/// happens to the terminal may affect the process.
+pub(crate) fn detach() {
+    progress::clear();
+    if let Err(error) = background::detach() {
+        output::complain(&format!(
+            "WARNING: keep this terminal open, because the command cannot leave it: {error}."
+        ));
     }
 }
 

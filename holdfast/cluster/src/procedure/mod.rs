@@ -8,6 +8,7 @@
 pub mod cluster;
 pub(crate) mod context;
 pub mod drill;
+pub(crate) mod drill_report;
 pub mod files;
 pub mod job;
 pub(crate) mod live;
@@ -20,5 +21,5 @@ pub mod unfinished;
 pub mod upgrade;
 pub(crate) mod watchdog;
 
-pub use context::{Console, Context};
+pub use context::{Context, Flags};
 pub use session::Ended;

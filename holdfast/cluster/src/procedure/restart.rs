@@ -40,7 +40,7 @@ pub struct Job {
 }
 
 impl Restart {
-    pub fn run(&self, cx: &Context<'_>) -> Result<Ended> {
+    pub fn run(&self, cx: &Context) -> Result<Ended> {
         let config = cx.config()?;
         let session = Session::open(cx, NAME)?;
         let mut found = Vec::new();
@@ -126,7 +126,7 @@ impl Restart {
 impl job::Job for Job {
     const KEY: &str = "Restart";
 
-    fn act(&mut self, cx: &Context<'_>, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
+    fn act(&mut self, cx: &Context, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
         match action {
             Action::Restart(node) => cluster::restart(cx, *node, false),
             Action::AwaitIdle => cx.unless_aborted(NAME, async {

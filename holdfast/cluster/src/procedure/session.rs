@@ -15,7 +15,7 @@ use holdfast_system::clock::{Clock, Stopwatch};
 use holdfast_system::escape;
 
 use super::job::Job;
-use super::live::{Live, pause};
+use super::live::{Live, detach, pause};
 use super::record::Record;
 use super::watchdog::Watchdog;
 use super::{Context, cluster};
@@ -23,6 +23,7 @@ use crate::client::on_behalf_of;
 use crate::client::outcome::POLL;
 use crate::procedure::files::{Files, Request};
 use crate::procedure::runner::{Effect, Mark, Outcome, Procedure, Runner, System as _, obstacles};
+use crate::terminal::progress;
 
 /// How long to wait for a lock whose holder is unknown. The daemon takes the lock briefly to test it, and a process
 /// that the daemon has started needs a moment until the record names it.
@@ -45,7 +46,7 @@ pub(crate) struct AfterInterruption(String);
 
 /// The exclusive right to run one kind of procedure on this node.
 pub struct Session<'a> {
-    cx: &'a Context<'a>,
+    cx: &'a Context,
     files: Files,
     /// The lock, which is released when the file is closed. A dry run takes none.
     lock: Option<File>,
@@ -57,12 +58,12 @@ pub struct Session<'a> {
 impl<'a> Session<'a> {
     /// Takes the lock of the procedure of this name. If another process runs that procedure without a terminal, this
     /// waits and shows its progress. If an operator's command still follows that process, this fails.
-    pub fn open(cx: &'a Context<'a>, name: &str) -> Result<Self> {
+    pub fn open(cx: &'a Context, name: &str) -> Result<Self> {
         Self::acquire(cx, name, false)
     }
 
     /// Takes the lock like `open`. With `follows_commands`, it also waits for a process that has a terminal.
-    pub fn acquire(cx: &'a Context<'a>, name: &str, follows_commands: bool) -> Result<Self> {
+    pub fn acquire(cx: &'a Context, name: &str, follows_commands: bool) -> Result<Self> {
         let mut this = Self {
             cx,
             files: cx.files(name),
@@ -115,14 +116,8 @@ impl<'a> Session<'a> {
     }
 
     /// Returns this session, with its lock, for another context on the same node.
-    pub fn with<'b>(self, cx: &'b Context<'b>) -> Session<'b> {
-        Session {
-            cx,
-            files: self.files,
-            lock: self.lock,
-            watchdog: self.watchdog,
-            has_waited: self.has_waited,
-        }
+    pub fn with(self, cx: &'a Context) -> Self {
+        Self { cx, ..self }
     }
 
     /// Returns the procedure that an earlier command has left unfinished.
@@ -265,14 +260,14 @@ impl<'a> Session<'a> {
             .any(|step| step.effect == Effect::Stops && step.mark != Mark::New);
         live.is_in_history = is_takeover && has_begun_stop;
         if self.cx.is_confirmed || !procedure.will_ask() {
-            self.cx.console.detach();
+            detach();
         }
         let command = procedure.command.clone();
         let run = || match Runner::new(live, procedure) {
             runner if is_takeover => runner.take_over(),
             runner => runner.run(),
         };
-        let outcome = on_behalf_of(&command, || self.watchdog.watch(self.cx.console, run));
+        let outcome = on_behalf_of(&command, || self.watchdog.watch(run));
         // An empty error means success, and `None` means that there is no event. The daemon keeps retrying a procedure
         // that has failed, and only the first failure becomes an event.
         let error = match &outcome {
@@ -304,7 +299,7 @@ impl<'a> Session<'a> {
     /// Turns the runner's outcome into messages for the operator and the command's result.
     fn report_outcome(&self, live: &Live<'_, impl Job>, procedure: &Procedure, outcome: Outcome) -> Result<Ended> {
         let command = &procedure.command;
-        self.cx.console.clear_progress();
+        progress::clear();
         if let (Outcome::Finished | Outcome::Postponed(_), Some(outage)) = (&outcome, live.outage) {
             let seconds = outage.as_secs_f64().round() as u64;
             self.cx
@@ -344,7 +339,7 @@ impl<'a> Session<'a> {
 /// The daemon polls the records, and protects a procedure's orders for as long as it lists that procedure. It polls the
 /// marker of a restore less often, and other procedures are refused while it reports one, so this waits for that too.
 /// A marker that really remains only uses up the time limit.
-pub(crate) fn wait_until_unlisted(cx: &Context<'_>, has_ended: impl Fn(&str) -> bool) {
+pub(crate) fn wait_until_unlisted(cx: &Context, has_ended: impl Fn(&str) -> bool) {
     let began = Stopwatch::start();
     while let Ok(status) = cx.status() {
         let cluster = Cluster::of(&status);

@@ -1,4 +1,4 @@
-//! `holdfast procedure continue` and `abort`, and Ctrl-C: the ways to act on a procedure that has begun.
+//! `holdfast procedure continue` and `abort`: the ways to act on a procedure that has begun.
 //!
 //! An abort or a Ctrl-C leaves a request in a file, which the process that runs the procedure reads. If no process runs
 //! it, `continue` and `abort` take its lock and work from its record, the file with its steps and their progress.
@@ -16,7 +16,7 @@ use crate::procedure::restore_marker::RESTORE;
 
 /// Returns the files of this node's unfinished procedure of this name, or of any name. Of several, a restore comes
 /// first. If there is none, it tells the operator so, or fails with advice if a procedure has been begun elsewhere.
-pub fn choose(cx: &Context<'_>, name: Option<&str>) -> Result<Option<Files>> {
+pub fn choose(cx: &Context, name: Option<&str>) -> Result<Option<Files>> {
     let mut all = Files::unfinished(&cx.config_file).context("looking for unfinished procedures")?;
     let have_all_ended = all.is_empty();
     all.retain(|files| name.is_none_or(|name| files.name == name));
@@ -41,7 +41,7 @@ pub fn choose(cx: &Context<'_>, name: Option<&str>) -> Result<Option<Files>> {
 }
 
 /// Follows a procedure while another process runs it, and then does what is left.
-pub fn resume<J: Job>(cx: &Context<'_>, files: &Files) -> Result<()> {
+pub fn resume<J: Job>(cx: &Context, files: &Files) -> Result<()> {
     let session = Session::acquire(cx, &files.name, true)?;
     if files.request() == Some(Request::Forget) {
         return forget::<J>(cx, &session, files);
@@ -59,7 +59,7 @@ pub fn resume<J: Job>(cx: &Context<'_>, files: &Files) -> Result<()> {
 }
 
 /// Fails if the PBX does not serve. A server that has left its cluster has no daemon to ask, and passes.
-fn bail_unless_serving(cx: &Context<'_>) -> Result<()> {
+fn bail_unless_serving(cx: &Context) -> Result<()> {
     if crate::server::left::state(&cx.config_file).is_some() {
         return Ok(());
     }
@@ -71,7 +71,7 @@ fn bail_unless_serving(cx: &Context<'_>) -> Result<()> {
 
 /// Undoes a procedure, or gives up its remaining steps if it has passed its point of no return. With `force`, it only
 /// removes the record, and undoes nothing.
-pub fn abort<J: Job>(cx: &Context<'_>, files: &Files, force: bool) -> Result<()> {
+pub fn abort<J: Job>(cx: &Context, files: &Files, force: bool) -> Result<()> {
     if !force
         && let Some(record) = Record::read(files)?
         && record.progress.is_committed
@@ -99,7 +99,7 @@ pub fn abort<J: Job>(cx: &Context<'_>, files: &Files, force: bool) -> Result<()>
 }
 
 /// Removes a procedure's record and publishes its end, without undoing its steps.
-fn forget<J: Job>(cx: &Context<'_>, session: &Session<'_>, files: &Files) -> Result<()> {
+fn forget<J: Job>(cx: &Context, session: &Session<'_>, files: &Files) -> Result<()> {
     let progress = files.progress().ok().flatten();
     let end = End {
         // If the record cannot be read, the id for a new procedure is used. It is higher, so this end covers the
@@ -117,11 +117,4 @@ fn forget<J: Job>(cx: &Context<'_>, session: &Session<'_>, files: &Files) -> Res
     ended?;
     cx.say("The procedure is forgotten. Its steps were not undone, and its orders stay; see `holdfast status`.");
     Ok(())
-}
-
-/// Asks that the procedure of this name be undone, because its operator has pressed Ctrl-C. It returns true if the
-/// procedure has done something that the daemon will now undo or complete.
-pub fn cancel(config_file: &std::path::Path, name: &str) -> bool {
-    let files = Files::new(config_file, name);
-    matches!(files.progress(), Ok(Some(_))) && files.ask(Request::Undo).is_ok()
 }

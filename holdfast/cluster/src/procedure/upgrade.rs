@@ -38,7 +38,7 @@ pub async fn accept(daemon: &Daemon, name: String, force: bool) -> error::Result
     answer.await.map(drop)
 }
 
-pub fn run(cx: &Context<'_>, edits: Vec<String>) -> Result<Ended> {
+pub fn run(cx: &Context, edits: Vec<String>) -> Result<Ended> {
     let job = Job { edits, accepted: 0 };
     Session::open(cx, NAME)?.begin(procedure(), job, Duration::ZERO, Vec::new())
 }
@@ -71,7 +71,7 @@ pub fn procedure() -> Procedure {
 impl job::Job for Job {
     const KEY: &str = "Upgrade";
 
-    fn act(&mut self, cx: &Context<'_>, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
+    fn act(&mut self, cx: &Context, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
         if *action != Action::AcceptEdits {
             bail!("a change of images has no action {action:?}");
         }
@@ -85,7 +85,7 @@ impl job::Job for Job {
     }
 
     /// Checks whether the point of no return has been passed, which it has once the first edit has been accepted.
-    fn check(&mut self, cx: &Context<'_>, check: &Check) -> Result<State> {
+    fn check(&mut self, cx: &Context, check: &Check) -> Result<State> {
         ensure!(
             *check == Check::EditsAreAccepted,
             "a change of images has no check {check:?}"
@@ -101,7 +101,7 @@ impl job::Job for Job {
 impl Job {
     /// Returns true if the active node still lists this edit as one to accept. The count in the record is not enough,
     /// because an earlier process may have ended before it could save what it had accepted.
-    fn is_pending(cx: &Context<'_>, edit: &str) -> Result<bool> {
+    fn is_pending(cx: &Context, edit: &str) -> Result<bool> {
         let status = cx.status()?;
         let cluster = Cluster::of(&status);
         let agent = cluster.active().and_then(|node| node.agent());

@@ -9,11 +9,11 @@ use holdfast_health::status::words;
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 
-use super::Console;
 use super::record::Record;
 use crate::client::outcome::POLL;
 use crate::procedure::files::{Files, Request};
 use crate::procedure::runner::hang::{Interruption, PROGRESS_WITHIN, interruption};
+use crate::terminal::{output, signals};
 
 /// This much processor time counts as progress. A thread that is stuck in a system call uses none, and any copying or
 /// scanning uses more.
@@ -56,14 +56,15 @@ impl Watchdog {
     }
 
     /// Runs `work` on this thread, and watches it from another.
-    pub(crate) fn watch<T>(&self, console: &dyn Console, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn watch<T>(&self, work: impl FnOnce() -> T) -> T {
         self.take_request();
         std::thread::scope(|scope| {
             // Nothing is sent. The sender is dropped when `work` returns, which ends the watching thread.
             let (_working, ended) = crossbeam_channel::bounded(0);
             scope.spawn(move || {
                 if let Some(why) = self.await_hang(&ended) {
-                    console.exit(&why);
+                    output::note(&format!("\nholdfast: {why}"));
+                    signals::exit(1);
                 }
             });
             work()

@@ -2,7 +2,10 @@
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
+use holdfast_system::escape::printable;
+
 use crate::error::{Error, Result};
+use crate::terminal::progress;
 
 /// Whether standard output still has a reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,18 +30,10 @@ pub fn complain(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-/// Replaces the progress line on standard error, if that is a terminal. An empty line removes it.
-pub fn progress(line: &str) {
-    match line {
-        "" => crate::terminal::progress::clear(),
-        line => crate::terminal::progress::show(0, 0, line.to_owned()),
-    }
-}
-
-/// Returns true if `progress` shows anything, which it does if the operator's standard error is a terminal.
-pub(crate) fn is_progress_shown() -> bool {
-    crate::terminal::background::detached()
-        .map_or_else(|| io::stderr().is_terminal(), |follower| follower.shows_progress)
+/// Writes a line to standard error in place of the progress, so that the operator can read it afterwards.
+pub fn note(line: &str) {
+    progress::clear();
+    complain(line);
 }
 
 /// Returns true if standard output is a terminal.
@@ -51,24 +46,11 @@ pub fn say(line: &str) -> Result<()> {
     print(&format!("{line}\n")).map(drop)
 }
 
-/// Shows the notes and the progress of a long operation on standard error.
-pub struct Terminal;
-
-impl crate::Observer for Terminal {
-    fn note(&self, line: &str) {
-        self.clear_progress();
-        complain(line);
-    }
-
-    fn progress(&self, done: u64, total: u64, text: String) {
-        crate::terminal::progress::show(done, total, text);
-    }
-
-    fn clear_progress(&self) {
-        crate::terminal::progress::clear();
-    }
-
-    fn shows_progress(&self) -> bool {
-        is_progress_shown()
+/// Writes the text of a long operation to standard output, in place of the progress and with its control characters
+/// escaped. It is not an error if the terminal has gone.
+pub fn tell(text: &str) {
+    progress::clear();
+    for line in text.split('\n') {
+        let _ = say(&printable(line));
     }
 }

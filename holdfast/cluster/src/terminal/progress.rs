@@ -2,6 +2,8 @@
 //!
 //! A worker that has detached from the terminal (see `background`) sends the line to its follower, which draws it.
 
+use std::io::{self, IsTerminal as _};
+
 use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 
@@ -33,6 +35,11 @@ pub fn clear() {
     if let Some(bar) = SHOWN.lock().take() {
         bar.finish_and_clear();
     }
+}
+
+/// Returns true if `show` shows anything, which it does if the operator's standard error is a terminal.
+pub fn is_shown() -> bool {
+    detached().map_or_else(|| io::stderr().is_terminal(), |follower| follower.shows_progress)
 }
 
 fn style(total: u64) -> ProgressStyle {

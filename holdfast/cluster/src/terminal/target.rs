@@ -1,11 +1,13 @@
-//! The arguments that select this machine's daemon, and the helpers with which a command calls it.
+//! The arguments that select this machine's daemon.
 
 use std::path::{Path, PathBuf};
 
-pub use crate::client::block_on as run;
 use clap::Args;
-use holdfast_config::{ConfigError, defaults};
+use holdfast_config::{Config, ConfigError, defaults};
+use holdfast_health::status::view::Cluster;
+use holdfast_proto::control::ClusterStatus;
 
+use crate::client::{self, block_on};
 use crate::error::Result;
 use crate::terminal::output;
 
@@ -21,7 +23,7 @@ pub struct Target {
 }
 
 impl Target {
-    pub fn of(config: &holdfast_config::Config) -> Self {
+    pub fn of(config: &Config) -> Self {
         Self {
             socket: Some(config.socket.clone()),
             config: None,
@@ -56,9 +58,23 @@ impl Target {
             }
         }
     }
-}
 
-/// Runs the asynchronous part of a command to its end. This is `run` with the error type fixed to this crate's.
-pub fn block_on<T>(conversation: impl Future<Output = Result<T>>) -> Result<T> {
-    run(conversation)
+    /// Asks the daemon for the status of the whole cluster.
+    pub fn status(&self) -> Result<ClusterStatus> {
+        block_on(client::status(&self.resolve()?))
+    }
+
+    /// Loads the configuration file that the running daemon uses.
+    pub fn load_config(&self) -> Result<Config> {
+        Ok(holdfast_config::load(&self.config_file(&self.resolve()?))?)
+    }
+
+    /// Returns the configuration file that the daemon at `socket` uses. If the daemon does not answer, or is of an older
+    /// release that does not name its file, this returns `--config` or the default path.
+    pub fn config_file(&self, socket: &Path) -> PathBuf {
+        let status = block_on(client::status(socket)).unwrap_or_default();
+        let named = Cluster::of(&status).asked().map(|node| node.status.config_file.clone());
+        let named = named.filter(|file| !file.is_empty()).map(PathBuf::from);
+        named.or(self.config.clone()).unwrap_or(defaults::CONFIG_FILE.into())
+    }
 }

@@ -10,8 +10,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_cluster::client::Daemon;
-use holdfast_cluster::terminal::target::{self, Target};
+use holdfast_cluster::client::{Daemon, block_on};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_cluster::terminal::{output, progress};
 use holdfast_health::status::words::{bytes, count};
 use holdfast_proto::control::check_event::Event;
@@ -94,7 +94,7 @@ impl Check {
         if let Some(store) = &self.store {
             return store::run(store, self.repair, self.json);
         }
-        target::run(async {
+        block_on(async {
             let daemon = Daemon::connect(self.target.resolve()?).await?;
             let mut client = daemon.client();
             let request = CheckRequest {

@@ -4,9 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_cluster::client::Daemon;
+use holdfast_cluster::client::{Daemon, block_on};
 use holdfast_cluster::error::Result;
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_cluster::terminal::{output, progress};
 use holdfast_health::status::words::{bytes, count};
 use holdfast_proto::control::{Scrub as State, ScrubRequest};

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::Subcommand;
-use holdfast_cluster::client::Daemon;
+use holdfast_cluster::client::{self, block_on};
+use holdfast_cluster::commands::operate::give;
 use holdfast_cluster::terminal::output;
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_health::status::Key;
 use holdfast_proto::events::TestRequest;
 use holdfast_proto::events::alerts_client::AlertsClient;
@@ -30,10 +31,7 @@ impl Alerts {
         match self {
             Self::Test(target) => Self::test(&target),
             Self::Decline(target) => {
-                block_on(holdfast_cluster::commands::operate::give(
-                    &target,
-                    &[(Key::NoAlerts, true)],
-                ))?;
+                block_on(give(&target, &[(Key::NoAlerts, true)]))?;
                 Ok(output::say(
                     "No alerts are expected. A receiver in [alerts] still gets them.",
                 )?)
@@ -42,12 +40,8 @@ impl Alerts {
     }
 
     fn test(target: &Target) -> anyhow::Result<()> {
-        let answer = block_on(async {
-            let daemon = Daemon::connect(target.resolve()?).await?;
-            daemon
-                .answer(ANSWER_WITHIN, AlertsClient::new(daemon.channel()).test(TestRequest {}))
-                .await
-        })?;
+        let request = async |to| AlertsClient::new(to).test(TestRequest {}).await;
+        let answer = client::ask(&target.resolve()?, ANSWER_WITHIN, request)?;
         ensure!(
             // `errors` has an entry for every receiver. Its text is empty if the alert was delivered.
             !answer.errors.is_empty(),

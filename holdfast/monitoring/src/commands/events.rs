@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_cluster::client::Daemon;
+use holdfast_cluster::client::{Daemon, block_on};
 use holdfast_cluster::error::{Error, Result};
 use holdfast_cluster::terminal::output::{self, Reader};
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_system::clock::Clock;
 use holdfast_system::escape::printable;
 

@@ -2,9 +2,9 @@
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args;
-use holdfast_cluster::client::Daemon;
+use holdfast_cluster::client::{self, Daemon, block_on};
 use holdfast_cluster::terminal::output;
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_health::status::view::Cluster;
 use holdfast_health::status::why::Explanation;
 use holdfast_system::escape::printable;
@@ -52,7 +52,7 @@ impl Why {
                 )
             }
             None => {
-                let status = block_on(async { Daemon::connect(socket).await?.cluster().await })?;
+                let status = block_on(client::status(&socket))?;
                 let why = "every node that answers has halted or is being resynced; see `holdfast status`";
                 (None, Explanation::of(&Cluster::of(&status)).context(why)?)
             }

@@ -17,10 +17,10 @@ use std::process::ExitCode;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
+use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
 use holdfast_cluster::error::{Error, Result};
 use holdfast_cluster::terminal::output::{Reader, complain, print};
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_config::binds::Mounts;
 use holdfast_health::status::words;
 use holdfast_proto::control::{NodeStatusRequest, Role};
@@ -278,8 +278,7 @@ impl Active {
 
     /// Returns the next message of a stream. There is no time limit, because one file may take long to read.
     async fn next<T>(&self, stream: &mut Streaming<T>) -> Result<Option<T>> {
-        let message = async { stream.message().await.map(Response::new) };
-        self.daemon.answer(std::time::Duration::MAX, message).await
+        self.daemon.within(std::time::Duration::MAX, stream.message()).await
     }
 
     /// Awaits the beginning of the answer to a call.

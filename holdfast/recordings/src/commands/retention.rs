@@ -6,12 +6,11 @@
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use holdfast_cluster::client::Daemon;
+use holdfast_cluster::client::block_on;
 use holdfast_cluster::client::nodes::Nodes;
-use holdfast_cluster::commands::screen::config_file;
 use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::question;
-use holdfast_cluster::terminal::target::{self, Target};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_config::Config;
 use holdfast_health::status::view::Cluster;
 use holdfast_health::status::{Key, words};
@@ -37,17 +36,10 @@ pub struct Retention {
 }
 
 impl Retention {
-    fn config(&self) -> Result<Config> {
-        Ok(holdfast_config::load(&config_file(
-            &self.target,
-            &self.target.resolve()?,
-        ))?)
-    }
-
     pub fn run(&self) -> Result<()> {
-        let config = self.config()?;
+        let config = self.target.load_config()?;
         self.confirm_rules(&config)?;
-        self.confirm(&config, target::run(Nodes(&config).review_retention(None))?)
+        self.confirm(&config, block_on(Nodes(&config).review_retention(None))?)
     }
 
     /// Asks for a confirmation if the configuration that has just been applied deletes more than was confirmed before.
@@ -57,7 +49,7 @@ impl Retention {
             accept_clock: false,
             target,
         };
-        let Ok(config) = this.config() else {
+        let Ok(config) = this.target.load_config() else {
             return Ok(());
         };
         this.confirm_rules(&config)?;
@@ -69,7 +61,7 @@ impl Retention {
         {
             return Ok(());
         }
-        let reviewed = target::run(async {
+        let reviewed = block_on(async {
             // Wait until the active node has noticed the new configuration. It checks its file once a second.
             tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
             Nodes(&config).review_retention(None).await
@@ -83,7 +75,7 @@ impl Retention {
 
     /// Confirms the rules that delete local files and kept versions, if they delete more than before.
     fn confirm_rules(&self, config: &Config) -> Result<()> {
-        let status = target::block_on(async { Daemon::connect(self.target.resolve()?).await?.cluster().await })?;
+        let status = self.target.status()?;
         let confirmed = Cluster::of(&status)
             .in_force(Key::DeletionRules)
             .and_then(|order| DeletionRules::parse(&order.value));
@@ -98,7 +90,7 @@ impl Retention {
                 ))?,
             "the edit of {keys} waits until you confirm it with `holdfast recordings retention`"
         );
-        target::run(Nodes(config).review(ReviewRequest {
+        block_on(Nodes(config).review(ReviewRequest {
             confirmed_rules: wanted.text(),
             confirmed: None,
         }))?;
@@ -151,7 +143,7 @@ impl Retention {
                 "nothing expires until you confirm that with `holdfast recordings retention`"
             );
             ensure!(
-                target::run(Nodes(config).review_retention(Some(policy)))?.is_confirmed,
+                block_on(Nodes(config).review_retention(Some(policy)))?.is_confirmed,
                 "archive.keep_for was removed meanwhile"
             );
         }

@@ -2,9 +2,10 @@
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
+use holdfast_cluster::client::block_on;
 use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::question;
-use holdfast_cluster::terminal::target::{self, Target};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_proto::recordings::TakeOverRequest;
 use holdfast_proto::recordings::retention_client::RetentionClient;
 use holdfast_system::escape::printable;
@@ -66,7 +67,7 @@ pub fn offer(target: &Target, consent: Consent) -> Result<bool> {
 
 /// Returns the description of the other cluster that has owned the archive, or nothing if there was none.
 fn request(target: &Target, request: TakeOverRequest) -> Result<String> {
-    target::run(async {
+    block_on(async {
         let active = Active::connect(target).await?;
         let mut client = RetentionClient::new(active.daemon.channel());
         let mut answers = active.call(client.take_over(request)).await?;

@@ -5,10 +5,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use holdfast_cluster::client::block_on;
 use holdfast_cluster::error::Result;
 use holdfast_cluster::server::left;
 use holdfast_cluster::terminal::output::{complain, print};
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_config::defaults::CONFIG_FILE;
 use holdfast_system::escape;
 
@@ -64,7 +65,7 @@ impl Doctor {
             return Ok(ExitCode::from(2));
         }
         let bundle = self.bundle.as_deref().map(Bundle::create).transpose()?;
-        let report = block_on(async {
+        block_on(async {
             let node = Node::find(self.target.socket, self.target.config).await?;
             let report = examine(&node, self.store, self.wait.unwrap_or_default()).await;
             print(&if self.json {
@@ -78,13 +79,8 @@ impl Doctor {
                     "Wrote {path}. Known secrets are removed, but read the logs before you share it."
                 ));
             }
-            Ok(report)
-        })?;
-        let failures = report.count(Status::Failed) + if self.strict { report.count(Status::Warning) } else { 0 };
-        Ok(if failures == 0 {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::FAILURE
+            let failures = report.count(Status::Failed) + if self.strict { report.count(Status::Warning) } else { 0 };
+            Ok(ExitCode::from(u8::from(failures > 0)))
         })
     }
 }

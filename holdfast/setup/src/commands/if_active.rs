@@ -105,7 +105,7 @@ impl IfActive {
                 return find_without_daemon(left.filter(|_| !left::is_unfinished()), is_disabled(&socket));
             }
         }
-        let status = super::import::node_status(socket.clone())?;
+        let status = super::import::node_status(&socket)?;
         if status.role() != Role::Active || !status.writable || is_in_cut_over(&status) {
             return Ok(Data::Elsewhere);
         }

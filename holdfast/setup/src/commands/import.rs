@@ -1,13 +1,14 @@
 //! `holdfast import`: copies an existing directory into the mount.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
+use holdfast_cluster::client::{self, ANSWER_WITHIN};
 use holdfast_cluster::error::{Error, Result};
-use holdfast_cluster::terminal::output::{Terminal, print};
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::output::print;
+use holdfast_cluster::terminal::target::Target;
+use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{NodeStatus, NodeStatusRequest};
 
 const HELP: &str = "\
@@ -61,14 +62,14 @@ impl Import {
             others: &[],
             keeps_markers: false,
         };
-        let imported = import.run(&Terminal)?;
+        let imported = import.run()?;
         print(&imported.summary)?;
         Ok(ExitCode::from(u8::from(!imported.is_whole)))
     }
 
     /// Returns the mount point of this machine's daemon. It fails unless this node is active.
     fn mount(&self) -> Result<PathBuf> {
-        let status = node_status(self.target.resolve()?)?;
+        let status = node_status(&self.target.resolve()?)?;
         if status.writable {
             return Ok(status.mount_path.into());
         }
@@ -88,11 +89,7 @@ impl Import {
 }
 
 /// Asks the daemon at this socket about its own node.
-pub(super) fn node_status(socket: PathBuf) -> Result<NodeStatus> {
-    block_on(async {
-        let daemon = Daemon::connect(socket).await?;
-        let mut client = daemon.client();
-        let answer = client.get_node_status(NodeStatusRequest {});
-        daemon.answer(ANSWER_WITHIN, answer).await
-    })
+pub(super) fn node_status(socket: &Path) -> Result<NodeStatus> {
+    let request = async |to| ControlClient::new(to).get_node_status(NodeStatusRequest {}).await;
+    client::ask(socket, ANSWER_WITHIN, request)
 }

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Args;
-use holdfast_cluster::commands::screen::{Flags, Screen, ensure_session_survives};
-use holdfast_cluster::procedure::Ended;
+use holdfast_cluster::procedure::{Context, Ended, Flags};
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::services::ADDRESS;
+use holdfast_cluster::terminal::background::ensure_session_survives;
 use holdfast_cluster::terminal::output::say;
 use holdfast_config::defaults;
 
@@ -47,12 +47,11 @@ impl Leave {
     pub fn run(self) -> Result<()> {
         anyhow::ensure!(rustix::process::geteuid().is_root(), "run `holdfast leave` as root");
         let config = holdfast_config::load_without_keys(defaults::CONFIG_FILE.as_ref())?;
-        let screen = Screen::default();
         let flags = Flags {
             dry_run: self.dry_run,
             yes: self.yes,
         };
-        let context = screen.context_at(leave::NAME, config.file.clone(), config.socket.clone(), flags)?;
+        let context = Context::new(&config.file, &config.socket, flags)?.undo_on_interrupt(leave::NAME);
         if self.standby {
             leave::standby(&context)?;
             return Ok(say(

@@ -12,14 +12,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
+use holdfast_cluster::client::block_on;
 use holdfast_cluster::commands::cluster;
-use holdfast_cluster::commands::screen::{Flags, Screen, ensure_session_survives};
-use holdfast_cluster::procedure::Ended;
+use holdfast_cluster::procedure::{Context, Ended, Flags};
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_cluster::server::old_data::aside;
 use holdfast_cluster::server::shell_line;
+use holdfast_cluster::terminal::background::ensure_session_survives;
 use holdfast_cluster::terminal::output::say;
-use holdfast_cluster::terminal::{question, target};
+use holdfast_cluster::terminal::question;
 use holdfast_config::binds::resolve_parent;
 use holdfast_config::{ClassRule, Config, Unit, defaults, edit, text};
 use holdfast_proto::setup::MigrateRequest;
@@ -176,8 +177,7 @@ impl Migrate {
             dry_run: self.dry_run,
             yes: self.yes,
         };
-        let screen = Screen::default();
-        let context = screen.context_at(NAME, config.file.clone(), config.socket.clone(), flags)?;
+        let context = Context::new(&config.file, &config.socket, flags)?.undo_on_interrupt(NAME);
         if self.pbx.add {
             return match add_directories(&context, self.named()?, self.accept)? {
                 Ended::Unchanged => Ok(()),
@@ -279,7 +279,7 @@ impl Migrate {
         for warning in crate::server::survey::warnings(&config) {
             say(&escape::printable(&warning))?;
         }
-        let status = target::run(holdfast_cluster::client::pbx::settled_status(&config))?;
+        let status = block_on(holdfast_cluster::client::pbx::settled_status(&config))?;
         for lack in crate::doctor::lacks(&config, Some(&status)) {
             say(&format!("{} {}", lack.what, lack.advice))?;
         }

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
-use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
+use holdfast_cluster::client::{self, ANSWER_WITHIN, Daemon};
 use holdfast_cluster::error::{Error, Result};
 use holdfast_config::{Config, Review, Severity, defaults, settings};
 use holdfast_health::catalog::Problem;
@@ -61,7 +61,7 @@ impl Node {
             .map(|draft| draft.socket.clone());
         let socket = socket.or(configured).unwrap_or_else(|| defaults::SOCKET.into());
         Ok(Self {
-            status: async { Daemon::connect(socket.clone()).await?.cluster().await }.await,
+            status: client::status(&socket).await,
             is_socket_forbidden: rustix::fs::access(&socket, Access::WRITE_OK) == Err(Errno::ACCESS),
             file,
             socket,

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_cluster::Observer;
 use holdfast_cluster::server::files;
+use holdfast_cluster::terminal::output::note;
 use holdfast_config::{Config, Node, tls};
 use holdfast_proto::setup::{EnrolAnswer, EnrolRequest};
 use holdfast_system::clock::Stopwatch;
@@ -89,7 +89,7 @@ impl<'a> Server<'a> {
 
     /// Answers one connection at a time, until the future is dropped. A connection from an address without an
     /// invitation is closed unread.
-    pub async fn serve(mut self, observer: &dyn Observer) -> Result<()> {
+    pub async fn serve(mut self) -> Result<()> {
         loop {
             let (stream, from) = self.listener.accept().await.context("accepting a connection")?;
             let Some(index) = self.invitations.iter().position(|(node, _)| node.address == from.ip()) else {
@@ -97,7 +97,7 @@ impl<'a> Server<'a> {
             };
             let outcome = timeout(EXCHANGE_WITHIN, self.answer(stream, index)).await;
             let name = &self.invitations[index].0.name;
-            observer.note(&match outcome.unwrap_or_else(|late| Err(late.into())) {
+            note(&match outcome.unwrap_or_else(|late| Err(late.into())) {
                 Ok(()) => format!("{name} has its certificate."),
                 Err(error) => format!("A request from {name} failed: {error:#}."),
             });

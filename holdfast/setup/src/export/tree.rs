@@ -12,8 +12,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::Context;
-use holdfast_cluster::Observer as _;
-use holdfast_cluster::terminal::output::Terminal;
+use holdfast_cluster::terminal::output::note;
+use holdfast_cluster::terminal::progress;
 use holdfast_storage::error::chain;
 use holdfast_storage::meta::record::{Child, Inode, Xattrs};
 use holdfast_storage::store::ReadError;
@@ -69,14 +69,14 @@ pub(super) fn export(store: &ReadOnlyStore, out: &RootedPath, uncertain_files: H
     let root = store.inode(Ino::ROOT);
     let root = root.map_err(|error| tree.unreadable(out, Ino::ROOT, &error)).ok();
     tree.write_directory(Ino::ROOT, root.as_ref(), out)?;
-    Terminal.clear_progress();
+    progress::clear();
     Ok(tree.done)
 }
 
 impl Tree<'_> {
     fn problem(&mut self, path: &RootedPath, what: &str) {
         self.done.problems += 1;
-        Terminal.note(&format!("/{}: {what}", escape::path(path.relative())));
+        note(&format!("/{}: {what}", escape::path(path.relative())));
     }
 
     fn unreadable(&mut self, path: &RootedPath, ino: Ino, error: &ReadError) {
@@ -211,7 +211,7 @@ impl Tree<'_> {
                 self.write_piece(ino, at, end, file, &mut bad).with_context(failed)?;
                 self.done.bytes += end - at;
                 at = end;
-                Terminal.progress(
+                progress::show(
                     0,
                     0,
                     format!("{} MiB, {}", self.done.bytes >> 20, escape::path(path.path())),

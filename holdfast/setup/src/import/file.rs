@@ -94,7 +94,7 @@ pub(super) struct Copy<'a> {
     /// The source's metadata when its directory was read.
     pub(super) listed: &'a Metadata,
     pub(super) report: &'a Report,
-    pub(super) progress: &'a Progress<'a>,
+    pub(super) progress: &'a Progress,
 }
 
 impl Copy<'_> {

@@ -27,8 +27,8 @@ use crate::paths::file_error;
 
 pub use pass::{DeepPaths, Exclusions, measure};
 
-use holdfast_cluster::Observer;
 use holdfast_cluster::error::{Error, Result};
+use holdfast_cluster::terminal::output::note;
 
 /// The extended attribute that marks the target of an import until its final pass has succeeded. Its value is the
 /// source's path and inode number. The number tells the source apart from an empty mount point at the same path.
@@ -74,7 +74,7 @@ pub struct Imported {
 
 impl Import<'_> {
     /// Makes one pass.
-    pub fn run(&self, observer: &dyn Observer) -> anyhow::Result<Imported> {
+    pub fn run(&self) -> anyhow::Result<Imported> {
         let source = open_source(self.source)?;
         let mount = RootedPath::open_root(self.mount).map_err(|error| file_error("opening", self.mount, error))?;
         let into = mount.join(relative_target(self.mount, self.into)?);
@@ -91,13 +91,13 @@ impl Import<'_> {
             exclusions: &Exclusions::default(),
             others: self.others,
         };
-        let (report, outcome) = pass::run(&plan, observer)?;
+        let (report, outcome) = pass::run(&plan)?;
         if let (Some(mut file), Some(path)) = (file, &self.report) {
             let written = std::io::Write::write_all(&mut file, report.lines().as_bytes());
             written.map_err(|source| file_error("writing the report to", path, source))?;
         }
         if let Err(error) = outcome {
-            observer.note(&report.findings(self.report));
+            note(&report.findings(self.report));
             return Err(error);
         }
         let whole = report.is_whole(self.accept);
@@ -141,13 +141,12 @@ pub fn copy_tree(
     into: &RootedPath,
     exclusions: &Exclusions<'_>,
     last: bool,
-    observer: &dyn Observer,
 ) -> anyhow::Result<()> {
     let plan = pass::Plan {
         last,
         ..pass::Plan::new(source, into, exclusions)
     };
-    let (report, outcome) = pass::run(&plan, observer)?;
+    let (report, outcome) = pass::run(&plan)?;
     // Only the root cause is kept, because the advice in the pass's error is meant for `holdfast import`.
     outcome.map_err(|error| anyhow::anyhow!("copying to {}: {}", escape::path(into.path()), error.root_cause()))?;
     let has_succeeded = if last {

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use crossbeam_channel::{Receiver, Sender, after, bounded};
-use holdfast_cluster::Observer;
+use holdfast_cluster::terminal::progress;
 use holdfast_health::status::words::bytes as amount;
 use holdfast_system::clock::Clock;
 use holdfast_system::escape;
@@ -109,7 +109,7 @@ pub(super) struct Job {
 pub(super) struct Pass<'a> {
     pub(super) plan: &'a Plan<'a>,
     pub(super) report: Report,
-    pub(super) progress: Progress<'a>,
+    pub(super) progress: Progress,
     /// The recently written files whose copies get their times only at the end of a final pass.
     pub(super) recent: Mutex<Vec<(RootedPath, Metadata)>>,
     /// The path and the error that have ended the pass early.
@@ -128,13 +128,13 @@ fn start_time_ms() -> i64 {
 
 /// Runs one pass. Returns its report, and the error that has ended it early, if any. The outer error means that it did
 /// not begin.
-pub(super) fn run(plan: &Plan<'_>, observer: &dyn Observer) -> anyhow::Result<(Report, anyhow::Result<()>)> {
+pub(super) fn run(plan: &Plan<'_>) -> anyhow::Result<(Report, anyhow::Result<()>)> {
     let top = plan.source.metadata();
     let top = top.with_context(|| format!("opening {}", escape::path(plan.source.path())))?;
     let began_ms = start_time_ms();
-    let Size { bytes, inodes, .. } = measure(plan.source, observer);
+    let Size { bytes, inodes, .. } = measure(plan.source);
     check_room(plan, bytes)?;
-    let pass = Pass::new(plan, Progress::new(bytes, inodes, observer));
+    let pass = Pass::new(plan, Progress::new(bytes, inodes));
 
     // Walk the source on this thread, while the workers copy the files.
     let (jobs, queue) = bounded(4 * WORKERS);
@@ -162,7 +162,7 @@ pub(super) fn run(plan: &Plan<'_>, observer: &dyn Observer) -> anyhow::Result<(R
         }
         Ok(())
     });
-    observer.clear_progress();
+    progress::clear();
     let outcome = match pass.ended.into_inner() {
         None => outcome,
         Some((path, error)) => {
@@ -197,7 +197,7 @@ pub struct Size {
 
 /// Measures a directory that has been opened as a root. Errors are ignored, because the pass itself reports what cannot
 /// be read.
-pub fn measure(source: &RootedPath, observer: &dyn Observer) -> Size {
+pub fn measure(source: &RootedPath) -> Size {
     let mut size = Size::default();
     let mut linked = HashSet::new();
     let mut walk = Walk::default();
@@ -216,7 +216,7 @@ pub fn measure(source: &RootedPath, observer: &dyn Observer) -> Size {
             size.bytes += meta.len().min(meta.blocks() * 512);
         }
         if size.inodes.is_multiple_of(4096) {
-            observer.progress(
+            progress::show(
                 0,
                 0,
                 format!("scanning: {} inodes, {}", size.inodes, amount(size.bytes)),
@@ -276,7 +276,7 @@ fn mount_point_error(path: &RootedPath) -> io::Error {
 }
 
 impl<'a> Pass<'a> {
-    fn new(plan: &'a Plan<'a>, progress: Progress<'a>) -> Self {
+    fn new(plan: &'a Plan<'a>, progress: Progress) -> Self {
         Self {
             plan,
             report: Report::default(),
@@ -606,7 +606,7 @@ mod tests {
         for round in 0..20 {
             fs::write(source.path().join("file"), format!("{round}")).unwrap();
             let began_ms = start_time_ms();
-            let before = Pass::new(&plan, Progress::new(0, 0, &holdfast_cluster::observer::Silent));
+            let before = Pass::new(&plan, Progress::new(0, 0));
             before.report_changes_since(began_ms).unwrap();
             assert!(
                 before.report.is_whole(false),
@@ -614,7 +614,7 @@ mod tests {
                 before.report.findings(None)
             );
             fs::write(source.path().join("file"), "later").unwrap();
-            let after = Pass::new(&plan, Progress::new(0, 0, &holdfast_cluster::observer::Silent));
+            let after = Pass::new(&plan, Progress::new(0, 0));
             after.report_changes_since(began_ms).unwrap();
             assert!(!after.report.is_whole(false), "round {round}");
         }
@@ -639,7 +639,7 @@ mod tests {
                     ..Exclusions::default()
                 };
                 let plan = Plan::new(&source, &into, &exclusions);
-                let (report, outcome) = run(&plan, &holdfast_cluster::observer::Silent).unwrap();
+                let (report, outcome) = run(&plan).unwrap();
                 outcome.unwrap();
                 report
             };

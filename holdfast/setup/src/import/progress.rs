@@ -4,7 +4,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use holdfast_cluster::Observer;
+use holdfast_cluster::terminal::output::note;
+use holdfast_cluster::terminal::progress;
 use holdfast_health::status::words;
 use holdfast_system::clock::Stopwatch;
 use holdfast_system::escape;
@@ -16,8 +17,7 @@ const EVERY: Duration = Duration::from_millis(100);
 /// How often a line is written to a file or the journal.
 const LINE_EVERY: Duration = Duration::from_secs(10);
 
-pub(super) struct Progress<'a> {
-    observer: &'a dyn Observer,
+pub(super) struct Progress {
     bytes_total: u64,
     inodes_total: u64,
     bytes: AtomicU64,
@@ -27,10 +27,9 @@ pub(super) struct Progress<'a> {
     shown: Mutex<Duration>,
 }
 
-impl<'a> Progress<'a> {
-    pub(super) fn new(bytes_total: u64, inodes_total: u64, observer: &'a dyn Observer) -> Self {
+impl Progress {
+    pub(super) fn new(bytes_total: u64, inodes_total: u64) -> Self {
         Self {
-            observer,
             bytes_total,
             inodes_total,
             bytes: AtomicU64::new(0),
@@ -51,7 +50,7 @@ impl<'a> Progress<'a> {
     }
 
     fn show(&self, path: &RootedPath) {
-        let terminal = self.observer.shows_progress();
+        let terminal = progress::is_shown();
         let elapsed = self.began.elapsed();
         // If another thread has the lock, that one shows the progress.
         let Some(mut shown) = self.shown.try_lock() else { return };
@@ -71,10 +70,9 @@ impl<'a> Progress<'a> {
             escape::path(path.path()),
         );
         if terminal {
-            self.observer
-                .progress(work(bytes, inodes), work(self.bytes_total, self.inodes_total), text);
+            progress::show(work(bytes, inodes), work(self.bytes_total, self.inodes_total), text);
         } else {
-            self.observer.note(&text);
+            note(&text);
         }
     }
 }

@@ -53,7 +53,7 @@ impl job::Job for Job {
     const KEY: &str = "Join";
 
     #[expect(clippy::disallowed_methods, reason = "the key is in root's configuration")]
-    fn act(&mut self, cx: &Context<'_>, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
+    fn act(&mut self, cx: &Context, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
         let into = cx.config_file.with_file_name("");
         match action {
             Action::WriteFiles => install::write(&into, &self.files, |config| {
@@ -90,7 +90,7 @@ impl job::Job for Job {
         }
     }
 
-    fn check(&mut self, cx: &Context<'_>, check: &Check) -> Result<State> {
+    fn check(&mut self, cx: &Context, check: &Check) -> Result<State> {
         ensure!(*check == Check::Installed, "a join has no check {check:?}");
         Ok(State::once(cx.config_file.exists(), "the configuration is missing"))
     }
@@ -106,7 +106,7 @@ impl Job {
         }
     }
 
-    pub fn run(mut self, cx: &Context<'_>) -> Result<Ended> {
+    pub fn run(mut self, cx: &Context) -> Result<Ended> {
         let session = Session::open(cx, NAME)?;
         session.undo_earlier::<Job>()?;
         for file in &mut self.files {

@@ -42,7 +42,7 @@ pub struct Job {
 /// Runs the setup. `expires` is the lifetime of the tokens with which the other servers join. `draft` returns the new
 /// node's files, or none if they are installed already, and the path of the daemon's socket.
 pub fn run(
-    cx: &Context<'_>,
+    cx: &Context,
     expires: Duration,
     draft: impl FnOnce() -> Result<(Vec<SharedFile>, PathBuf)>,
 ) -> Result<Ended> {
@@ -65,11 +65,7 @@ pub fn run(
         files,
         expires,
     };
-    let cx = Context {
-        socket,
-        config_file: cx.config_file.clone(),
-        ..*cx
-    };
+    let cx = Context { socket, ..cx.clone() };
     session.with(&cx).begin(procedure(), job, Duration::ZERO, Vec::new())
 }
 
@@ -96,7 +92,7 @@ pub fn procedure() -> Procedure {
 impl job::Job for Job {
     const KEY: &str = "Setup";
 
-    fn act(&mut self, cx: &Context<'_>, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
+    fn act(&mut self, cx: &Context, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
         match action {
             Action::WriteFiles => self.write_files(cx),
             Action::RemoveFiles => remove_files(cx, &self.created),
@@ -109,7 +105,7 @@ impl job::Job for Job {
         }
     }
 
-    fn check(&mut self, cx: &Context<'_>, check: &Check) -> Result<State> {
+    fn check(&mut self, cx: &Context, check: &Check) -> Result<State> {
         match check {
             // The checks of the machine need the files in their place, so a dry run writes them and removes them again.
             // In a real run, `Action::WriteFiles` makes these checks.
@@ -127,13 +123,13 @@ impl job::Job for Job {
 }
 
 impl Job {
-    fn write_files(&self, cx: &Context<'_>) -> Result<()> {
+    fn write_files(&self, cx: &Context) -> Result<()> {
         let check = |config: &_| install::check_machine(config, &cx.show());
         install::write(&cx.config_file.with_file_name(""), &self.files, check).map(drop)
     }
 
     /// Prints a token for each node that does not answer, and serves their `holdfast join` until all nodes answer.
-    async fn enrol(&self, cx: &Context<'_>) -> Result<()> {
+    async fn enrol(&self, cx: &Context) -> Result<()> {
         let config = &cx.config()?;
         let ca = cx.config_file.with_file_name("ca");
         let mut missing = Vec::new();
@@ -167,7 +163,7 @@ impl Job {
         ));
         let show = cx.show();
         tokio::select! {
-            failure = server.serve(cx.console) => failure,
+            failure = server.serve() => failure,
             waited = Waiter::new(self.expires).run(&config.socket, &show, have_joined) => {
                 waited.map_err(|error| anyhow!("{error}\nThe tokens have expired. Run `holdfast setup` again for new ones. If a server has joined but does not answer, run `holdfast doctor` there."))
             }
@@ -176,14 +172,14 @@ impl Job {
 }
 
 /// Returns the paths of those files that do not exist next to the configuration.
-pub fn missing(cx: &Context<'_>, files: &[SharedFile]) -> Vec<OsString> {
+pub fn missing(cx: &Context, files: &[SharedFile]) -> Vec<OsString> {
     let paths = files
         .iter()
         .map(|file| cx.config_file.with_file_name("").join(&file.path));
     paths.filter(|path| !path.exists()).map(OsString::from).collect()
 }
 
-pub(super) fn remove_files(cx: &Context<'_>, created: &[OsString]) -> Result<()> {
+pub(super) fn remove_files(cx: &Context, created: &[OsString]) -> Result<()> {
     files::remove(&cx.config_file.with_file_name(""), created)
 }
 

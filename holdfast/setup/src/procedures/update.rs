@@ -13,6 +13,7 @@ use holdfast_cluster::client::outcome::State;
 use holdfast_cluster::procedure::runner::{Action, Check, Effect, Procedure, Step, Superseded};
 use holdfast_cluster::procedure::session::Session;
 use holdfast_cluster::procedure::{Context, Ended, cluster, job};
+use holdfast_cluster::terminal::output::note;
 use holdfast_config::{Config, text};
 use holdfast_health::status::Owner;
 use holdfast_proto::configure::ApplyRequest;
@@ -60,7 +61,7 @@ pub fn procedure(changes_config: bool, interrupts: bool) -> Procedure {
 impl job::Job for Job {
     const KEY: &str = "Update";
 
-    fn check(&mut self, cx: &Context<'_>, check: &Check) -> Result<State> {
+    fn check(&mut self, cx: &Context, check: &Check) -> Result<State> {
         ensure!(
             *check == Check::ConfigurationHasChanged,
             "an update has no check {check:?}"
@@ -71,7 +72,7 @@ impl job::Job for Job {
         ))
     }
 
-    fn act(&mut self, cx: &Context<'_>, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
+    fn act(&mut self, cx: &Context, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
         let config = &cx.config()?;
         match (action, &self.text) {
             (Action::InstallProfileFiles, _) => self.distribute(cx, config, |file| Some(&file.contents)),
@@ -84,7 +85,7 @@ impl job::Job for Job {
 
 impl Job {
     /// Runs the update. It replaces an unfinished one that has changed the configuration, because this one may correct it.
-    pub fn run(self, cx: &Context<'_>, interrupts: bool) -> Result<Ended> {
+    pub fn run(self, cx: &Context, interrupts: bool) -> Result<Ended> {
         let session = Session::open(cx, NAME)?;
         // An update that is undone changes the files from which this one was planned.
         let earlier = session.earlier_record()?;
@@ -102,7 +103,7 @@ impl Job {
 
     /// Gives all nodes one version of the files. It continues after a failure, so that as few nodes as possible end up
     /// different, and returns the last error.
-    fn distribute(&self, cx: &Context<'_>, config: &Config, version: fn(&File) -> Option<&String>) -> Result<()> {
+    fn distribute(&self, cx: &Context, config: &Config, version: fn(&File) -> Option<&String>) -> Result<()> {
         let files = Vec::from_iter(self.files.iter().filter_map(|file| {
             Some(SharedFile {
                 path: file.path.clone(),
@@ -125,7 +126,7 @@ impl Job {
         outcome
     }
 
-    fn apply(&self, cx: &Context<'_>, config: &Config, text: &str) -> Result<()> {
+    fn apply(&self, cx: &Context, config: &Config, text: &str) -> Result<()> {
         let present = read_config(cx)?;
         if present == self.previous {
             // vip-agent raises an alarm if it finds a unit running on a standby, so services that become units stop there.
@@ -148,11 +149,11 @@ impl Job {
             "the update is not complete. Correct the cause, and repeat the command.\n{}",
             [findings, problems].concat().join("\n")
         );
-        findings.iter().for_each(|finding| cx.console.note(finding));
+        findings.iter().for_each(|finding| note(finding));
         Ok(())
     }
 }
 
-fn read_config(cx: &Context<'_>) -> Result<String> {
+fn read_config(cx: &Context) -> Result<String> {
     text::read(&cx.config_file).with_context(|| format!("reading {}", escape::path(&cx.config_file)))
 }

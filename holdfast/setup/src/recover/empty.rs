@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use holdfast_cluster::client::outcome::{State, Waiter};
-use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
+use holdfast_cluster::client::{self, ANSWER_WITHIN, block_on};
 use holdfast_cluster::terminal::output::{complain, print};
 use holdfast_config::Config;
 use holdfast_health::status::view::Cluster;
@@ -18,7 +18,7 @@ const ACTIVE_WITHIN: Duration = Duration::from_secs(20);
 /// Asks the operator, gives the daemon the confirmation, and waits for a node to become active.
 pub(crate) fn start_empty(config: &Config) -> Result<()> {
     // A dry run first shows whether the daemon would refuse, before the operator is asked.
-    block_on(confirm(config, true))?;
+    confirm(config, true)?;
     complain(&format!(
         "Cluster {} will create a new, EMPTY file system and start the PBX on it.\n\nIf the store of any node still \
          exists, do not continue. Check `store.path` and its volume on each node, and follow \"Two nodes are lost\" in \
@@ -26,7 +26,7 @@ pub(crate) fn start_empty(config: &Config) -> Result<()> {
         config.cluster.name
     ));
     ask_for_name(config)?;
-    block_on(confirm(config, false))?;
+    confirm(config, false)?;
     let mut active = String::new();
     let is_active = |cluster: &Cluster<'_>| {
         active.clone_from(&cluster.status.active);
@@ -44,11 +44,8 @@ pub(crate) fn start_empty(config: &Config) -> Result<()> {
     Ok(())
 }
 
-async fn confirm(config: &Config, dry_run: bool) -> Result<()> {
-    let daemon = Daemon::connect(config.socket.clone()).await?;
-    let mut client = FoundingClient::new(daemon.channel());
-    daemon
-        .answer(ANSWER_WITHIN, client.confirm(ConfirmRequest { dry_run }))
-        .await?;
+fn confirm(config: &Config, dry_run: bool) -> Result<()> {
+    let request = async |to| FoundingClient::new(to).confirm(ConfirmRequest { dry_run }).await;
+    client::ask(&config.socket, ANSWER_WITHIN, request)?;
     Ok(())
 }

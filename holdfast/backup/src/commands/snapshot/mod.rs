@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets};
-use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
+use holdfast_cluster::client::{ANSWER_WITHIN, Daemon, block_on};
 use holdfast_cluster::error::{Error, Result};
 use holdfast_cluster::terminal::output;
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_health::status::snapshot::{is_readable, state};
 use holdfast_health::status::{snapshot_json, words};
 use holdfast_monitoring::events::time;

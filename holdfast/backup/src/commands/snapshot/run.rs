@@ -8,9 +8,9 @@ use std::path::Path;
 use std::process::{ExitCode, ExitStatus};
 
 use clap::Args;
-use holdfast_cluster::client::ANSWER_WITHIN;
+use holdfast_cluster::client::{ANSWER_WITHIN, block_on};
 use holdfast_cluster::error::Result;
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_proto::control::Snapshot;
 use holdfast_proto::snapshot::create_event::Event;
 use holdfast_proto::snapshot::{CreateEvent, CreateRequest, DeleteRequest, Ready};

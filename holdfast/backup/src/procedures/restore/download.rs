@@ -26,23 +26,17 @@ pub(crate) struct Download<'a> {
 
 impl Download<'_> {
     /// Downloads the backup into `work`, and returns the directory there that corresponds to the top of the mount.
-    pub(crate) fn run(
-        &self,
-        cx: &Context<'_>,
-        rules: &Rules,
-        mount: &RootedPath,
-        work: &RootedPath,
-    ) -> Result<RootedPath> {
+    pub(crate) fn run(&self, cx: &Context, rules: &Rules, mount: &RootedPath, work: &RootedPath) -> Result<RootedPath> {
         let repository = self.repository;
         let backup = self.backup;
         let files = restic::download(repository, backup, rules, &[], mount, work)?;
-        let mut filter = Filter::new(repository, backup, &files, work, cx.console)?;
+        let mut filter = Filter::new(repository, backup, &files, work)?;
         // The cluster remembers only the recent deletions in its own file system. For an older or a foreign backup,
         // later backups and the archives, which know all deletions, are asked too.
         filter.ask_cluster(&cx.socket)?;
         let is_recent = backup.made_unix_ms() + KEPT_FOR_MS > unix_ms();
         if !(is_recent && backup.file_system() == Some(self.file_system)) {
-            let mut archives = filter.ask_backups(repository, backup, self.without_archive, cx.console)?;
+            let mut archives = filter.ask_backups(repository, backup, self.without_archive)?;
             archives.extend(cx.config().ok().and_then(|config| config.recordings.archive));
             if !self.without_archive {
                 filter.ask_archives(&archives)?;

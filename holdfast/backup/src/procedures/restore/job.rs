@@ -10,10 +10,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use holdfast_cluster::client::block_on;
+use holdfast_cluster::client;
 use holdfast_cluster::procedure::runner::{Action, Superseded};
 use holdfast_cluster::procedure::{Context, job};
 use holdfast_cluster::server::SETTINGS_FILE;
+use holdfast_cluster::terminal::output::note;
 use holdfast_config::defaults::SET_ASIDE;
 use holdfast_health::status::Owner;
 use holdfast_proto::control::ClusterStatus;
@@ -58,12 +59,11 @@ pub struct Job {
 impl job::Job for Job {
     const KEY: &str = "Restore";
 
-    fn act(&mut self, cx: &Context<'_>, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
+    fn act(&mut self, cx: &Context, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
         // Deleting the download needs neither the active role nor the mount, and a failure is only reported.
         if *action == Action::DeleteDownload {
             if let Err(error) = RootedPath::anywhere(Path::new(&self.work)).and_then(|work| work.remove_tree()) {
-                cx.console
-                    .note(&format!("Cannot delete {}: {error}", escape::path(&self.work)));
+                note(&format!("Cannot delete {}: {error}", escape::path(&self.work)));
             }
             return Ok(());
         }
@@ -139,7 +139,7 @@ impl Job {
 
     /// Downloads the marker's backup from the repository of this node's backup job, and checks that the mount has room
     /// for it. A backup's id is the hash of its contents, so a copy in any repository will do.
-    fn download(&mut self, cx: &Context<'_>, status: &ClusterStatus, mount: &RootedPath) -> Result<()> {
+    fn download(&mut self, cx: &Context, status: &ClusterStatus, mount: &RootedPath) -> Result<()> {
         let marker = &self.marker;
         let file_system = active_here(status)?.file_system_created_ns;
         let repository = &Repository::open(&cx.config_file.with_file_name(SETTINGS_FILE))?;
@@ -185,16 +185,13 @@ impl Job {
 
     /// Tells the daemon that the data has been restored, because the backup may be older than the images that the
     /// cluster has recorded for the data.
-    fn report_restore(&self, cx: &Context<'_>) -> Result<()> {
+    fn report_restore(&self, cx: &Context) -> Result<()> {
         let request = RestoredRequest {
             backup_unix_ms: self.backup_unix_ms,
         };
-        block_on(async {
-            let daemon = cx.daemon().await?;
-            let mut client = SoftwareClient::new(daemon.channel());
-            daemon.answer(RECORDED_WITHIN, client.restored(request)).await?;
-            Ok(())
-        })
+        let request = async |to| SoftwareClient::new(to).restored(request).await;
+        client::ask(&cx.socket, RECORDED_WITHIN, request)?;
+        Ok(())
     }
 
     /// Copies the downloaded files into the mount, and then removes the marker. Without a marker, the restore is
@@ -202,7 +199,7 @@ impl Job {
     ///
     /// All changes to the mount form one log, so a node that has any change also has those before it. A node that has a
     /// restored file therefore knows from the marker that copying has begun.
-    fn copy(&self, cx: &Context<'_>, mount: &RootedPath) -> Result<()> {
+    fn copy(&self, cx: &Context, mount: &RootedPath) -> Result<()> {
         let Some(mut marker) = Marker::read(mount)? else {
             return Ok(());
         };
@@ -235,8 +232,8 @@ impl Job {
         marker.copying = true;
         marker.procedure = self.marker.procedure.clone();
         marker.write(mount)?;
-        self.classes.apply(&comparison, &cx.classes()?, cx.console)?;
-        comparison.copy(&plan, excluded, &marker.set_aside, cx.console)?;
+        self.classes.apply(&comparison, &cx.classes()?)?;
+        comparison.copy(&plan, excluded, &marker.set_aside)?;
         // Removing the marker lets the PBX start, so it comes last.
         checksums::ensure_unchanged(comparison.backup)?;
         self.report_restore(cx)?;

@@ -34,7 +34,7 @@ pub const NAME: &str = holdfast_cluster::procedure::restore_marker::RESTORE;
 
 /// Downloads the backup, shows what would change and asks the operator, all while the PBX still runs. Only then
 /// does it begin the procedure that stops the PBX.
-pub(crate) fn run(cx: &Context<'_>, repository: &Repository, options: &Options) -> Result<Ended> {
+pub(crate) fn run(cx: &Context, repository: &Repository, options: &Options) -> Result<Ended> {
     let session = Session::open(cx, NAME)?;
     let status = cx.status()?;
     let node = active_here(&status)?;
@@ -213,7 +213,7 @@ fn selection(options: &Options, mount: &RootedPath, earlier: Option<&Marker>, ba
 
 /// Completes a restore whose marker this active node has found, although it has no record of that procedure, as after a
 /// failover. Returns false if there is no such restore to complete.
-pub fn complete_inherited(cx: &Context<'_>) -> Result<bool> {
+pub fn complete_inherited(cx: &Context) -> Result<bool> {
     let status = cx.status().unwrap_or_default();
     let has_record = || cx.files(NAME).record().exists();
     let Some(node) = active_here(&status).ok().filter(|_| !has_record()) else {

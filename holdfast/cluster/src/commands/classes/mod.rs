@@ -1,6 +1,7 @@
 //! `holdfast classes`: shows and changes the classes of directories. A *class* is a setting that determines what writes
 //! and `close` wait for. New files and directories inherit it from their parent.
 
+pub mod change;
 mod read;
 mod text;
 
@@ -11,11 +12,11 @@ use holdfast_proto::control::Classes as Listed;
 use holdfast_system::escape;
 use holdfast_system::safe_path::{RootedPath, resolve};
 
-use crate::client::Daemon;
-use crate::client::classes::{apply_below, explain, set};
+use self::change::{apply_below, explain, set};
+use crate::client::{Daemon, block_on};
 use crate::error::{Error, Result};
 use crate::terminal::output;
-use crate::terminal::target::{Target, block_on};
+use crate::terminal::target::Target;
 
 /// The daemon may need a while, because it finds the name of each directory by searching that directory's parent.
 const ANSWER_WITHIN: std::time::Duration = std::time::Duration::from_secs(30);
@@ -111,7 +112,7 @@ fn change(Directory { directory, all, target }: &Directory, class: Option<&str>)
     let text = if *all {
         let own = list(target)?.given.iter().map(|given| given.inode).collect();
         let top = RootedPath::open_root(directory).map_err(|error| explain(directory, error))?;
-        let applied = apply_below(&top, &class, &own, &output::Terminal)?;
+        let applied = apply_below(&top, &class, &own)?;
         if let Some(too_deep) = applied.too_deep {
             return Err(Error::File {
                 what: "everything else has its new class in",

@@ -6,8 +6,8 @@ use std::path::Path;
 use holdfast_proto::control::Classes;
 use holdfast_system::escape;
 
+use super::change::{CLASS, explain};
 use super::text;
-use crate::client::classes::{CLASS, explain};
 use crate::error::Result;
 
 const SEAL: &str = "holdfast.seal";

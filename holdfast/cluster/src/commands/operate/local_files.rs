@@ -8,12 +8,13 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
+use holdfast_config::Config;
 use holdfast_health::status::words::count;
 use holdfast_proto::local_files::Change;
 use holdfast_proto::local_files::change::Replicated;
 use holdfast_system::escape;
 
-use super::sync::{load_config, show_difference};
+use super::sync::show_difference;
 use crate::client::local_files::LocalFiles;
 use crate::client::nodes::Nodes;
 use crate::server::file_copy::Replaced;
@@ -43,16 +44,15 @@ pub struct Local {
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
-    target: Target,
+    pub(super) target: Target,
 }
 
 /// The changes, each with the index of its node in the configuration.
 type Found = [(usize, Change)];
 
 impl Local {
-    pub(super) async fn run(self) -> Result<()> {
-        let config = load_config(&self.target).await?;
-        let nodes = Nodes(&config);
+    pub(super) async fn run(&self, config: &Config) -> Result<()> {
+        let nodes = Nodes(config);
         let mut failures = Vec::new();
         let status = nodes.status(config.this).await?;
         ensure!(

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
+use holdfast_config::Config;
 use holdfast_config::redact::Redactor;
 use holdfast_health::status::software::outdated_files;
 use holdfast_proto::control::ClusterStatus;
@@ -20,7 +21,6 @@ use super::reachable;
 use crate::client::Daemon;
 use crate::client::nodes::Nodes;
 use crate::client::pbx::surveyed_status;
-use crate::commands::screen;
 use crate::server::ANSWER_WITHIN;
 use crate::server::file_copy::tree::{has_same_readers, is_equal};
 use crate::terminal::output::say;
@@ -39,21 +39,12 @@ pub struct SyncFiles {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    target: Target,
-}
-
-/// Loads the configuration file that the running daemon uses.
-pub(super) async fn load_config(target: &Target) -> Result<holdfast_config::Config> {
-    let socket = target.resolve()?;
-    let target = target.clone();
-    let file = tokio::task::spawn_blocking(move || screen::config_file(&target, &socket)).await?;
-    Ok(holdfast_config::load(&file)?)
+    pub(super) target: Target,
 }
 
 impl SyncFiles {
-    pub(super) async fn run(self) -> Result<()> {
-        let config = load_config(&self.target).await?;
-        let nodes = Nodes(&config);
+    pub(super) async fn run(&self, config: &Config) -> Result<()> {
+        let nodes = Nodes(config);
         let status = nodes.status(config.this).await?;
         let own = nodes.read_files(config.this).await?;
         ensure!(

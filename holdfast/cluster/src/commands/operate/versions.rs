@@ -14,9 +14,9 @@ use holdfast_system::escape::printable;
 
 use super::{active_agent, reachable, start};
 use crate::client::Daemon;
-use crate::commands::screen::{Flags, Screen};
 use crate::error::{Error, Result};
 use crate::procedure::upgrade::{self, accept};
+use crate::procedure::{Context, Flags};
 use crate::terminal::output::say;
 use crate::terminal::target::Target;
 
@@ -95,6 +95,6 @@ pub(super) fn edits(status: &ClusterStatus) -> Result<Vec<String>> {
 
 /// Runs the upgrade procedure for the versions that `edits` has returned.
 pub(super) fn upgrade(target: &Target, edits: Vec<String>) -> anyhow::Result<()> {
-    let screen = Screen::default();
-    upgrade::run(&screen.context(upgrade::NAME, target, Flags::default())?, edits).map(drop)
+    let context = Context::of(target, Flags::default())?.undo_on_interrupt(upgrade::NAME);
+    upgrade::run(&context, edits).map(drop)
 }

@@ -10,10 +10,10 @@ use holdfast_health::status::view::Cluster;
 use holdfast_proto::control::AgentReport;
 
 use super::{active_agent, give};
-use crate::client;
 use crate::client::outcome::{State, Waiter};
+use crate::client::{self, block_on};
 use crate::terminal::output::say;
-use crate::terminal::target::{self, Target};
+use crate::terminal::target::Target;
 
 const TAKEN_WITHIN: Duration = Duration::from_secs(30);
 
@@ -34,7 +34,7 @@ impl Vip {
                 "the VIP is being added",
             )
         };
-        target::run(async {
+        block_on(async {
             let status = client::status(&target.resolve()?).await?;
             ensure!(
                 active_agent(&status).is_some_and(waits),

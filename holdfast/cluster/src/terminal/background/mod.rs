@@ -32,3 +32,14 @@ pub enum Message {
     /// The follower answers with the next line from its terminal.
     ReadLine,
 }
+
+/// Fails if the operator is logged in by SSH through the address `vip`, because the session would end when the
+/// procedure moves that address.
+pub fn ensure_session_survives(vip: std::net::IpAddr) -> anyhow::Result<()> {
+    let session = std::env::var("SSH_CONNECTION").unwrap_or_default();
+    anyhow::ensure!(
+        session.split(' ').nth(2) != Some(&vip.to_string()),
+        "this SSH session uses {vip} and would end during the cut-over. Connect to the node's own address"
+    );
+    Ok(())
+}

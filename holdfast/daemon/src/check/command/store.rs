@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use holdfast_cluster::terminal::output::{Terminal, complain, print};
+use holdfast_cluster::terminal::output::{complain, print};
 use holdfast_health::status::words::{bytes, count};
 use holdfast_setup::check;
 use serde_json::json;
 
 pub(super) fn run(directory: &Path, repair: bool, as_json: bool) -> anyhow::Result<ExitCode> {
-    let checked = check::run(directory, repair, as_json, &Terminal)?;
+    let checked = check::run(directory, repair, as_json)?;
     let left = checked.problems - checked.repaired;
     let code = ExitCode::from(u8::from(left > 0));
     if as_json {

@@ -12,10 +12,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use holdfast_cluster::client::{ANSWER_WITHIN, Daemon};
+use holdfast_cluster::client::{self, ANSWER_WITHIN, block_on};
 use holdfast_cluster::error::Result;
 use holdfast_cluster::terminal::output;
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_health::status::view::Cluster;
 use holdfast_health::status::{json, json_without_daemon};
 use holdfast_proto::control::ClusterStatus;
@@ -85,7 +85,7 @@ fn for_stdout(status: &ClusterStatus, is_verbose: bool) -> String {
 }
 
 async fn ask(socket: PathBuf) -> Result<ClusterStatus> {
-    let ask = async { Daemon::connect(socket.clone()).await?.cluster().await };
+    let ask = client::status(&socket);
     // The time limit covers connecting and answering together.
     let silent = holdfast_cluster::error::Error::Silent {
         socket: socket.clone(),

@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use holdfast_cluster::client::block_on;
 use holdfast_cluster::client::configure::{WITHIN, findings, problems};
 use holdfast_cluster::client::idle::Interrupts;
-use holdfast_cluster::commands::interruption;
 use holdfast_cluster::error::Result;
+use holdfast_cluster::terminal::interruption;
 use holdfast_cluster::terminal::output::{complain, print};
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_config::{Config, settings, text};
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, Change, NodeOutcome, Prepared};

@@ -5,9 +5,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use holdfast_cluster::client::block_on;
 use holdfast_cluster::error::Result;
 use holdfast_cluster::terminal::output::print;
-use holdfast_cluster::terminal::target::{Target, block_on};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_config::settings;
 use holdfast_proto::configure::{Change, DiffRequest, NodeSettings};
 use holdfast_system::escape::printable;
@@ -29,11 +30,11 @@ pub struct Diff {
 
 impl Diff {
     pub fn run(self) -> Result<ExitCode> {
-        let nodes = block_on(async {
+        let answer = block_on(async {
             let (daemon, mut client) = connect(&self.target).await?;
-            Ok(daemon.answer(WITHIN, client.diff(DiffRequest {})).await?.nodes)
+            daemon.answer(WITHIN, client.diff(DiffRequest {})).await
         })?;
-        let comparison = Comparison::of(&nodes);
+        let comparison = Comparison::of(&answer.nodes);
         print(&if self.json {
             format!("{:#}\n", comparison.json())
         } else {

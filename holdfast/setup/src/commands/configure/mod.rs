@@ -6,8 +6,8 @@ mod timers;
 mod update;
 
 use anyhow::{bail, ensure};
-use holdfast_cluster::client::Daemon;
 use holdfast_cluster::client::nodes::Nodes;
+use holdfast_cluster::client::{Daemon, block_on};
 use holdfast_cluster::error::Result;
 use holdfast_config::{Config, Review};
 use holdfast_health::catalog::{Kind, Problem};
@@ -41,7 +41,7 @@ pub async fn connect(target: &Target) -> Result<(Daemon, CoordinatorClient<Chann
 /// unreachable or has a pending edit or restart, because the command must not also put an edit into effect that the
 /// operator has not applied.
 fn status_for_change(config: &Config) -> anyhow::Result<ClusterStatus> {
-    let status = holdfast_cluster::terminal::target::run(Nodes(config).status(config.this))?;
+    let status = block_on(Nodes(config).status(config.this))?;
     for node in Cluster::of(&status).nodes {
         let name = node.name;
         ensure!(

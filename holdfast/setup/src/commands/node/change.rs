@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use holdfast_cluster::client::Daemon;
+use holdfast_cluster::client::{self, block_on};
 use holdfast_cluster::error::Error;
 use holdfast_cluster::terminal::output::{complain, print};
-use holdfast_cluster::terminal::target::block_on;
 use holdfast_config::Config;
 use holdfast_health::catalog::{Kind, Problem};
 use holdfast_proto::control::change_request::Change;
@@ -121,28 +120,24 @@ pub(super) fn member_at(config: &Config, node: &str, addr: Option<&str>) -> Resu
 
 /// Asks the daemon to move, replace or remove `member`.
 pub(super) fn change(config: &Config, member: Member, change: Change) -> anyhow::Result<ChangeAnswer> {
-    let asked = async {
-        let daemon = Daemon::connect(config.socket.clone()).await?;
-        // Warn about unshared writes, which are acknowledged writes that only this member has. Their alarm ends with
-        // its membership, and the operator may go on to wipe the machine.
-        if change != Change::Move {
-            let status = daemon.cluster().await?;
-            let nodes = status.nodes.iter().flat_map(|view| &view.status);
-            let mut problems = nodes.flat_map(|node| &node.notices).map(Problem::from);
-            if let Some(problem) =
-                problems.find(|problem| problem.kind == Kind::StrandedWrites && problem.subject == member.name)
-            {
-                complain(&printable(&format!("WARNING: {}. {}", problem.summary, problem.advice)));
-            }
+    // Warn about unshared writes, which are acknowledged writes that only this member has. Their alarm ends with
+    // its membership, and the operator may go on to wipe the machine.
+    if change != Change::Move {
+        let status = block_on(client::status(&config.socket))?;
+        let nodes = status.nodes.iter().flat_map(|view| &view.status);
+        let mut problems = nodes.flat_map(|node| &node.notices).map(Problem::from);
+        if let Some(problem) =
+            problems.find(|problem| problem.kind == Kind::StrandedWrites && problem.subject == member.name)
+        {
+            complain(&printable(&format!("WARNING: {}. {}", problem.summary, problem.advice)));
         }
-        let mut client = PlacesClient::new(daemon.channel());
-        let request = ChangeRequest {
-            member: Some(member),
-            change: change.into(),
-        };
-        daemon.answer(WITHIN, client.change(request)).await
+    }
+    let request = ChangeRequest {
+        member: Some(member),
+        change: change.into(),
     };
-    Ok(block_on(asked)?)
+    let request = async |to| PlacesClient::new(to).change(request).await;
+    Ok(client::ask(&config.socket, WITHIN, request)?)
 }
 
 /// Returns the member named `node` as it is after the change.

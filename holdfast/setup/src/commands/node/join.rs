@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use holdfast_cluster::commands::screen::{Flags, Screen};
+use holdfast_cluster::client::block_on;
+use holdfast_cluster::procedure::{Context, Flags};
 use holdfast_cluster::server::files::{self, file};
 use holdfast_cluster::terminal::output::{complain, say};
-use holdfast_cluster::terminal::{question, target};
+use holdfast_cluster::terminal::question;
 use holdfast_config::Config;
 use holdfast_config::edit::{self, Elsewhere};
 use holdfast_config::limits::FILE_BYTES_MAX;
@@ -96,7 +97,7 @@ impl Join {
             install::write(into, &[], |config| install::check_machine(config, &say))?
         } else {
             let key = kept_key(into)?;
-            let (ca, answer) = target::run(enrolment::enrol(token, &key))?;
+            let (ca, answer) = block_on(enrolment::enrol(token, &key))?;
             with_backups = answer
                 .configuration
                 .as_ref()
@@ -136,14 +137,14 @@ impl Join {
         let secret = kept_key(into)?;
         let identity = match into.join(install::CONFIG).exists() {
             true => Ok(installed_identity(into)?),
-            false => target::run(redeem::redeem(token, own, &secret)),
+            false => block_on(redeem::redeem(token, own, &secret)),
         };
         // The cluster has refused the token, so the secret that this run has created is of no use.
         if !was_begun && identity.as_ref().is_err_and(|error| error.is::<redeem::Refused>()) {
             std::fs::remove_file(&key_file).context("removing join.key")?;
         }
         let identity = identity?;
-        let theirs = target::run(redeem::configuration(token, own, &identity))?;
+        let theirs = block_on(redeem::configuration(token, own, &identity))?;
         let with_backups = theirs.backup_timer;
         let file = into.join(install::CONFIG);
         let (all, config) = match file.exists() {
@@ -153,9 +154,9 @@ impl Join {
         let mut job = join::Job::new(&token.node, all);
         job.with_backups = with_backups;
         job.no_start = self.no_start;
-        let screen = Screen::default();
         let yes = self.open_ports;
-        job.run(&screen.context_at(join::NAME, file, config.socket, Flags { dry_run: false, yes })?)?;
+        let context = Context::new(&file, &config.socket, Flags { dry_run: false, yes })?;
+        job.run(&context.undo_on_interrupt(join::NAME))?;
         Ok(say(
             "The resync begins automatically; `holdfast wait --timeout 8h` returns when the cluster is healthy.",
         )?)

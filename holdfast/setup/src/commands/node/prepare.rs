@@ -4,10 +4,11 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use clap::Args;
+use holdfast_cluster::client::block_on;
 use holdfast_cluster::client::nodes::Nodes;
 use holdfast_cluster::server::left;
 use holdfast_cluster::terminal::output::say;
-use holdfast_cluster::terminal::{question, target};
+use holdfast_cluster::terminal::question;
 use holdfast_config::{Config, Vip, defaults};
 use holdfast_health::status::absence::Absence;
 use holdfast_health::status::view::Cluster;
@@ -35,7 +36,7 @@ impl Prepare {
             "this server has left its cluster. Nothing was changed"
         );
         // The error is ignored, because the command must also work while the daemon is stopped.
-        let status = target::run(Nodes(&config).status(config.this)).unwrap_or_default();
+        let status = block_on(Nodes(&config).status(config.this)).unwrap_or_default();
         let may_interrupt = is_dispensable(&config, &Cluster::of(&status));
         let pbx_jails: Vec<_> = status
             .nodes

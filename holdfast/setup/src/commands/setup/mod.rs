@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
+use holdfast_cluster::client::block_on;
 use holdfast_cluster::commands::cluster;
 use holdfast_cluster::commands::drill::Drill;
 use holdfast_cluster::commands::outcome::parse_timeout;
-use holdfast_cluster::commands::screen::{Flags, Screen};
-use holdfast_cluster::procedure::Ended;
+use holdfast_cluster::procedure::{Context, Ended, Flags};
 use holdfast_cluster::terminal::output::{print, say};
 use holdfast_cluster::terminal::question;
-use holdfast_cluster::terminal::target::{self, Target};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_config::defaults;
 use holdfast_system::escape;
 
@@ -61,18 +61,17 @@ impl Setup {
         let into = std::path::absolute(&self.into).context("--into")?;
         let file = into.join(install::CONFIG);
         let ca = into.join("ca");
-        let screen = Screen::default();
         let flags = Flags {
             dry_run: self.dry_run,
             yes: self.open_ports,
         };
-        let context = screen.context_at(setup::NAME, file.clone(), defaults::SOCKET.into(), flags)?;
+        let context = Context::new(&file, defaults::SOCKET.as_ref(), flags)?.undo_on_interrupt(setup::NAME);
         if setup::run(&context, self.expires, || self.options.draft(&into))? == Ended::Unchanged {
             return Ok(ExitCode::SUCCESS);
         }
         // The cluster runs. Report what is left to do, and offer a drill.
         let config = holdfast_config::load(&file)?;
-        target::run(async {
+        block_on(async {
             let node = doctor::Node::find(None, Some(config.file.clone())).await?;
             print(&doctor::examine_after_setup(&node).await.problems())?;
             cluster::summarize(&config).await

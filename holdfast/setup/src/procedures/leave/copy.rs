@@ -8,8 +8,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_cluster::Observer;
 use holdfast_cluster::server::local_directories::binds;
+use holdfast_cluster::terminal::output::note;
+use holdfast_cluster::terminal::progress;
 use holdfast_config::preflight::files::existing_ancestor;
 use holdfast_config::{Config, link_target};
 use holdfast_health::status::words;
@@ -108,7 +109,7 @@ impl LocalCopy {
 
     /// Returns the reasons why the copy cannot be made, such as a lack of space. It must be called before the first
     /// pass, because an existing copy counts as an obstacle.
-    pub(super) fn obstacles(&self, observer: &dyn Observer) -> Result<Vec<String>> {
+    pub(super) fn obstacles(&self) -> Result<Vec<String>> {
         let mut found = Vec::new();
         let mut volumes = BTreeMap::<u64, (PathBuf, u64)>::new();
         let mut counted = 0;
@@ -136,9 +137,7 @@ impl LocalCopy {
             }
             // The first pass reports a directory that cannot be opened.
             let source = RootedPath::open_root(&self.mount.join(self.source(directory)));
-            let size = source
-                .map(|source| import::measure(&source, observer))
-                .unwrap_or_default();
+            let size = source.map(|source| import::measure(&source)).unwrap_or_default();
             too_deep = too_deep.or(size.too_deep);
             let bytes = size.bytes + size.inodes * BLOCK_BYTES;
             // The mount comes last and contains the other directories, which have been counted already.
@@ -154,9 +153,9 @@ impl LocalCopy {
             *bytes_on_volume += bytes;
             counted += bytes;
         }
-        observer.clear_progress();
+        progress::clear();
         match too_deep {
-            Some(too_deep) if self.accept => observer.note(&format!("The copy is incomplete: {too_deep}.")),
+            Some(too_deep) if self.accept => note(&format!("The copy is incomplete: {too_deep}.")),
             Some(too_deep) => found.push(format!("{too_deep}, or leave without them with --accept")),
             None => {}
         }
@@ -177,7 +176,7 @@ impl LocalCopy {
     }
 
     /// Brings all copies up to date. `last` is true for the final pass, which is made while nothing writes.
-    pub(super) fn pass(&mut self, last: bool, observer: &dyn Observer) -> Result<()> {
+    pub(super) fn pass(&mut self, last: bool) -> Result<()> {
         let mount = RootedPath::open_root(&self.mount)?;
         let too_deep = if self.accept {
             DeepPaths::Skipped
@@ -191,7 +190,7 @@ impl LocalCopy {
                 too_deep,
                 ..Exclusions::default()
             };
-            import::copy_tree(source, &into, &exclusions, last, observer)?;
+            import::copy_tree(source, &into, &exclusions, last)?;
             anyhow::Ok(rustix::fs::syncfs(into.open_directory()?)?)
         };
         for directory in self.all() {

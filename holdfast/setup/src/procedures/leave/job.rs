@@ -63,7 +63,7 @@ pub struct Job {
 impl job::Job for Job {
     const KEY: &str = "Leave";
 
-    fn act(&mut self, cx: &Context<'_>, action: &Action, owner: Option<Owner<'_>>) -> Result<()> {
+    fn act(&mut self, cx: &Context, action: &Action, owner: Option<Owner<'_>>) -> Result<()> {
         let config = &cx.config()?;
         let has_left = left::state(&cx.config_file).is_some();
         // The operator may have stopped or started the PBX since the command began. From this step on, the daemons
@@ -82,7 +82,7 @@ impl job::Job for Job {
         done
     }
 
-    fn check(&mut self, cx: &Context<'_>, check: &Check) -> Result<State> {
+    fn check(&mut self, cx: &Context, check: &Check) -> Result<State> {
         match check {
             Check::CanLeave => self
                 .survey(cx)
@@ -125,7 +125,7 @@ impl job::Job for Job {
     }
 
     /// Makes the mount writable if the procedure was given up during its final pass, before this server has left.
-    fn forget(cx: &Context<'_>) -> Result<()> {
+    fn forget(cx: &Context) -> Result<()> {
         if left::state(&cx.config_file).is_some() {
             return Ok(());
         }
@@ -136,7 +136,6 @@ impl job::Job for Job {
 impl Job {
     /// Creates the job, and returns it with the obstacles that can only be seen before the first pass of the copy.
     pub(super) fn plan(
-        cx: &Context<'_>,
         config: &Config,
         to: Option<&Path>,
         start: Option<&str>,
@@ -144,7 +143,7 @@ impl Job {
         accept: bool,
     ) -> Result<(Self, Vec<String>)> {
         let copy = LocalCopy::new(config, to, accept)?;
-        let found = copy.obstacles(cx.console)?;
+        let found = copy.obstacles()?;
         let job = Self {
             copy,
             addresses: leaving::addresses(config)?,
@@ -155,14 +154,14 @@ impl Job {
         Ok((job, found))
     }
 
-    fn perform(&mut self, cx: &Context<'_>, config: &Config, action: &Action, has_left: bool) -> Result<()> {
+    fn perform(&mut self, cx: &Context, config: &Config, action: &Action, has_left: bool) -> Result<()> {
         match action {
             Action::CopyOut(_) | Action::DeleteCopy if has_left => {
                 bail!("this server has left, so the copy is the valid data")
             }
             Action::CopyOut(false) => {
                 let began = Stopwatch::start();
-                self.copy.pass(false, cx.console)?;
+                self.copy.pass(false)?;
                 self.pass_time = began.elapsed();
                 Ok(())
             }
@@ -171,7 +170,7 @@ impl Job {
                 // Drop the guard of an earlier attempt first, because dropping it makes the mount writable.
                 self.read_only = None;
                 self.read_only = Some(ReadOnly::begin(config)?);
-                self.copy.pass(true, cx.console)?;
+                self.copy.pass(true)?;
                 ensure_data_is_idle(cx, config)
             }
             Action::AllowWrites => read_only::end(&config.mount.path),
@@ -211,7 +210,7 @@ impl Job {
     }
 
     /// Returns every obstacle to leaving, and fills `tags` from the images that this node's agent reports.
-    fn survey(&mut self, cx: &Context<'_>) -> Result<Vec<String>> {
+    fn survey(&mut self, cx: &Context) -> Result<Vec<String>> {
         let config = cx.config()?;
         let status = cx.status()?;
         let cluster = Cluster::of(&status);
@@ -305,7 +304,7 @@ impl Job {
 
     /// Gives this server the VIP's address, and starts the PBX without Holdfast. If it is repeated, it starts only what
     /// a reboot has stopped.
-    fn start_here(&mut self, cx: &Context<'_>, config: &Config) -> Result<()> {
+    fn start_here(&mut self, cx: &Context, config: &Config) -> Result<()> {
         if let Some(vip) = &config.vip {
             // vip-agent released the address when it stopped, so it must be acquired again.
             if !vip.commands.acquire.is_empty() {
@@ -335,7 +334,7 @@ impl Job {
 }
 
 /// Takes a peer out of the cluster. If that fails, it tells the operator how to do it there.
-fn dismiss(cx: &Context<'_>, config: &Config, node: usize) {
+fn dismiss(cx: &Context, config: &Config, node: usize) {
     if !config.cluster.nodes[node].removed
         && let Err(error) = block_on(Nodes(config).dismiss(node, false))
     {
@@ -343,12 +342,12 @@ fn dismiss(cx: &Context<'_>, config: &Config, node: usize) {
     }
 }
 
-fn warn(cx: &Context<'_>, outcome: Result<()>) {
+fn warn(cx: &Context, outcome: Result<()>) {
     outcome.unwrap_or_else(|error| cx.say(&format!("WARNING: {error:#}.")));
 }
 
 /// Makes the server start the PBX at boot, in place of Holdfast.
-fn enable(cx: &Context<'_>, config: &Config, addresses: &[String]) -> Result<()> {
+fn enable(cx: &Context, config: &Config, addresses: &[String]) -> Result<()> {
     if config.vip.is_some() {
         leaving::keep_addresses(config, addresses)?;
     }
@@ -373,7 +372,7 @@ fn enable(cx: &Context<'_>, config: &Config, addresses: &[String]) -> Result<()>
 }
 
 /// Fails unless this node is active, the PBX is stopped, and no other process uses the mount.
-fn ensure_data_is_idle(cx: &Context<'_>, config: &Config) -> Result<()> {
+fn ensure_data_is_idle(cx: &Context, config: &Config) -> Result<()> {
     let status = cx.status()?;
     let cluster = Cluster::of(&status);
     ensure!(status.active == status.asked, "this node is no longer active");
@@ -392,7 +391,7 @@ fn ensure_data_is_idle(cx: &Context<'_>, config: &Config) -> Result<()> {
 
 /// Fails if this node has lost the active role since the final pass, so that the data may have changed. Each period as
 /// the active node begins with a writable mount, so a read-only mount is still that of the final pass.
-fn ensure_copy_is_current(cx: &Context<'_>, config: &Config) -> Result<()> {
+fn ensure_copy_is_current(cx: &Context, config: &Config) -> Result<()> {
     let status = cx.status()?;
     ensure!(
         status.active == status.asked && read_only::is_read_only(&config.mount.path),

@@ -42,7 +42,7 @@ const RETRIES: usize = 2;
 
 /// Runs `holdfast leave` on the active node. `to` is a directory on another volume for the data. `start` is the shell
 /// command for the units that only vip-agent could start. With `accept`, the paths that are too deep are not copied.
-pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>, accept: bool) -> Result<Ended> {
+pub fn run(cx: &Context, to: Option<&Path>, start: Option<&str>, accept: bool) -> Result<Ended> {
     let session = Session::open(cx, NAME)?;
     if let Some(earlier) = session.undo_earlier::<Job>()? {
         ensure!(
@@ -71,7 +71,7 @@ pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>, accept: boo
     let mut orders = Vec::from(peers.map(|node| Key::Drain(&config.cluster.nodes[node].name).to_string()));
     orders.push(Key::Stop.to_string());
     let starts_pbx = cluster.in_force(Key::Stop).is_none();
-    let (job, mut found) = Job::plan(cx, &config, to, start, starts_pbx, accept)?;
+    let (job, mut found) = Job::plan(&config, to, start, starts_pbx, accept)?;
     if starts_pbx && !holdfast_cluster::client::pbx::is_working(&cluster) {
         found.push(
             "the PBX does not work. Repair it, or run `holdfast pbx stop` to leave with a stopped PBX".to_owned(),
@@ -87,7 +87,7 @@ pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>, accept: boo
 }
 
 /// Runs `holdfast leave --standby`, which takes this standby out of a cluster that has ended without it.
-pub fn standby(cx: &Context<'_>) -> Result<()> {
+pub fn standby(cx: &Context) -> Result<()> {
     let config = holdfast_config::load_without_keys(&cx.config_file)?;
     leaving::ensure_possible(&config)?;
     let state = left::state(&config.file);

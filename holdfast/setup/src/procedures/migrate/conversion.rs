@@ -27,13 +27,13 @@ const LISTED_BYTES_MAX: usize = 3 << 20;
 
 /// Runs `holdfast migrate --from-links`. `discovered` has further directories of the PBX, which are imported unless the
 /// cluster replicates them already. With `accept`, files that cannot be imported are left out.
-pub(crate) fn convert_links(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool) -> Result<Ended> {
+pub(crate) fn convert_links(cx: &Context, discovered: Vec<PathBuf>, accept: bool) -> Result<Ended> {
     change(cx, discovered, accept, true)
 }
 
 /// Runs `holdfast migrate --add`. Each directory keeps its present contents under the bind. With `accept`, files that
 /// cannot be imported are left out.
-pub(crate) fn add_directories(cx: &Context<'_>, directories: Vec<PathBuf>, accept: bool) -> Result<Ended> {
+pub(crate) fn add_directories(cx: &Context, directories: Vec<PathBuf>, accept: bool) -> Result<Ended> {
     change(cx, directories, accept, false)
 }
 
@@ -68,7 +68,7 @@ fn ensure_addable(config: &Config, directories: &[PathBuf]) -> Result<()> {
 }
 
 /// Plans and runs either command. `has_links` is true for `--from-links`.
-fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: bool) -> Result<Ended> {
+fn change(cx: &Context, discovered: Vec<PathBuf>, accept: bool, has_links: bool) -> Result<Ended> {
     let session = Session::open(cx, NAME)?;
     if let Some(earlier) = session.undo_earlier::<Job>()? {
         let is_same = |job: &Job| {

@@ -124,7 +124,7 @@ fn last_start_time(units: &[Unit]) -> Option<Duration> {
 impl job::Job for Job {
     const KEY: &str = "Migrate";
 
-    fn act(&mut self, cx: &Context<'_>, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
+    fn act(&mut self, cx: &Context, action: &Action, _: Option<Owner<'_>>) -> Result<()> {
         match action {
             Action::ApplyClasses => block_on(cluster::apply(
                 cx,
@@ -200,7 +200,7 @@ impl job::Job for Job {
         }
     }
 
-    fn check(&mut self, cx: &Context<'_>, check: &Check) -> Result<State> {
+    fn check(&mut self, cx: &Context, check: &Check) -> Result<State> {
         let directories = &self.existing_directories();
         match check {
             Check::AcceptsMigration(node) => {
@@ -241,7 +241,7 @@ impl job::Job for Job {
     }
 
     /// The old PBX runs outside the cluster, so the cluster's status tells nothing about it.
-    fn check_instead(&self, cx: &Context<'_>, check: &Check, owner: Option<Owner<'_>>) -> Result<Option<State>> {
+    fn check_instead(&self, cx: &Context, check: &Check, owner: Option<Owner<'_>>) -> Result<Option<State>> {
         if self.is_conversion || !matches!(check, Check::Working | Check::CanStart) {
             return Ok(None);
         }
@@ -294,7 +294,7 @@ impl Job {
     }
 
     /// Returns the PBX's files that the other servers get, without `unconfirmed_files`.
-    fn prerequisites(&self, cx: &Context<'_>) -> Result<Equipment> {
+    fn prerequisites(&self, cx: &Context) -> Result<Equipment> {
         let mut prerequisites = crate::server::prerequisites::read(&self.future_config(cx)?)?;
         let is_unconfirmed = |path: &str| self.unconfirmed_files.iter().any(|file| file == Path::new(path));
         // The jobs follow in a step of their own, once the migration can no longer be undone.
@@ -325,7 +325,7 @@ impl Job {
 
     /// Returns true if the node has the new configuration in effect, and does not await a restart for another reason,
     /// such as a new package.
-    fn needs_no_restart(&self, cx: &Context<'_>, node: usize) -> Result<bool> {
+    fn needs_no_restart(&self, cx: &Context, node: usize) -> Result<bool> {
         Ok(self.migration_of(cx, node)?.is_in_effect && cluster::observe_one(cx, node)?.outdated.is_none())
     }
 
@@ -339,12 +339,12 @@ impl Job {
     }
 
     /// Returns this node's configuration after the migration.
-    pub(super) fn future_config(&self, cx: &Context<'_>) -> Result<Config> {
+    pub(super) fn future_config(&self, cx: &Context) -> Result<Config> {
         Ok(holdfast_config::parse_without_keys(&cx.config_file, &self.text)?)
     }
 
     /// Asks a node how far it has come with the new configuration.
-    pub(super) fn migration_of(&self, cx: &Context<'_>, index: usize) -> Result<NodeMigration> {
+    pub(super) fn migration_of(&self, cx: &Context, index: usize) -> Result<NodeMigration> {
         let config = cx.config()?;
         let nodes = Nodes(&config);
         let mount = self.future_config(cx)?.mount.path;
@@ -370,7 +370,7 @@ impl Job {
     }
 
     /// Returns what the operator must know about the VIP before confirming, and refuses the address of another host.
-    fn describe_vip(&self, cx: &Context<'_>) -> Result<String> {
+    fn describe_vip(&self, cx: &Context) -> Result<String> {
         let vips = self
             .future_config(cx)?
             .vip
@@ -400,7 +400,7 @@ impl Job {
     }
 
     /// Makes one pass of the import of one directory. `last` is true for the final pass.
-    fn import_pass(&self, cx: &Context<'_>, source: &Path, last: bool) -> Result<Imported> {
+    fn import_pass(&self, source: &Path, last: bool) -> Result<Imported> {
         let import = Import {
             source,
             mount: &self.mount,
@@ -412,12 +412,12 @@ impl Job {
             others: self.data.directories(),
             keeps_markers: true,
         };
-        import.run(cx.console)
+        import.run()
     }
 
     /// Imports the data in two passes while the PBX runs. The second copies only the changes, so it shows how long the
     /// final pass will take.
-    fn import(&mut self, cx: &Context<'_>) -> Result<()> {
+    fn import(&mut self, cx: &Context) -> Result<()> {
         super::late_classes::apply(cx, &self.data)?;
         self.data.create_parents(&self.mount)?;
         let mut findings = String::new();
@@ -425,7 +425,7 @@ impl Job {
             let began = Stopwatch::start();
             findings.clear();
             for directory in &self.existing_directories() {
-                let imported = self.import_pass(cx, directory, false)?;
+                let imported = self.import_pass(directory, false)?;
                 ensure!(
                     self.accept || !imported.has_problems,
                     "{}Fix these files, or leave them out with --accept.",
@@ -442,7 +442,7 @@ impl Job {
     /// Estimates the outage without the PBX's own stop and start. The cut-over repeats the checks that are timed here,
     /// and makes about as many changes, so their time counts three times. Moving the mount point also takes a restart
     /// and an election.
-    fn estimate(&mut self, cx: &Context<'_>) -> Result<Duration> {
+    fn estimate(&mut self, cx: &Context) -> Result<Duration> {
         let config = cx.config()?;
         let began = Stopwatch::start();
         for check in [
@@ -461,7 +461,7 @@ impl Job {
     }
 
     /// Tells the operator which files a failover would leave behind, and which of the PBX's settings must change.
-    pub(super) fn show_consequences(&self, cx: &Context<'_>) -> Result<()> {
+    pub(super) fn show_consequences(&self, cx: &Context) -> Result<()> {
         let future = self.future_config(cx)?;
         for line in [
             left_behind::warning(&self.old, &future, &self.existing_directories()),
@@ -477,7 +477,7 @@ impl Job {
     /// Returns why the future units would fail their probes although the PBX runs.
     ///
     /// Nothing can be learned from a PBX that does not have the VIP yet, or that must first get other settings.
-    pub(super) fn failing_probe(&self, cx: &Context<'_>) -> Result<Option<String>> {
+    pub(super) fn failing_probe(&self, cx: &Context) -> Result<Option<String>> {
         let future = self.future_config(cx)?;
         let has_vip = future.vip.as_ref().is_some_and(|vip| is_local(vip.address));
         let is_set_up = |unit: &Unit| unit_check::run(&future, unit, &self.files).is_ok_and(|found| found.is_empty());
@@ -499,7 +499,7 @@ impl Job {
     }
 
     /// Shows the warnings and the estimated downtime, and asks whether to stop the PBX.
-    fn confirm(&mut self, cx: &Context<'_>) -> Result<()> {
+    fn confirm(&mut self, cx: &Context) -> Result<()> {
         self.show_consequences(cx)?;
         self.review_jobs(cx)?;
         if let Some(why) = self.failing_probe(cx)? {
@@ -531,7 +531,7 @@ impl Job {
     }
 
     /// Creates the discovered directories that are missing, and imports the remaining changes of every directory.
-    fn final_pass(&mut self, cx: &Context<'_>) -> Result<()> {
+    fn final_pass(&mut self, cx: &Context) -> Result<()> {
         for directory in self.discovered.iter().filter(|directory| !directory.exists()) {
             let name = directory.file_name().unwrap_or_default();
             RootedPath::open_root(&directory.with_file_name(""))
@@ -543,7 +543,7 @@ impl Job {
                 .with_context(|| format!("creating {}", escape::path(directory)))?;
         }
         for directory in self.data.directories() {
-            let imported = self.import_pass(cx, directory, true)?;
+            let imported = self.import_pass(directory, true)?;
             imported.findings.lines().for_each(|line| cx.say(line));
             ensure!(imported.is_whole, "the final pass is incomplete");
             self.volumes.insert(directory.clone(), imported.volumes);
@@ -553,7 +553,7 @@ impl Job {
 
     /// Removes the marks of an unfinished import from the copies. If another node has become active, the marks stay.
     /// They only keep another import out of those directories, so they must not hold up the start of the PBX.
-    fn end_import(&self, cx: &Context<'_>) -> Result<()> {
+    fn end_import(&self, cx: &Context) -> Result<()> {
         let status = cx.status()?;
         let cluster = Cluster::of(&status);
         let active = cluster
@@ -568,7 +568,7 @@ impl Job {
     }
 
     /// Returns true if this node's file has the units and, after a conversion, binds for all directories and no links.
-    fn is_configured(&self, cx: &Context<'_>) -> bool {
+    fn is_configured(&self, cx: &Context) -> bool {
         holdfast_config::load_without_keys(&cx.config_file).is_ok_and(|Config { units, .. }| {
             let is_bound = |directory| holdfast_cluster::server::local_directories::binds(&units).contains(directory);
             let is_converted = !super::lists_links(&units) && self.data.directories().iter().all(is_bound);
@@ -577,7 +577,7 @@ impl Job {
     }
 
     /// Applies the new configuration to the cluster.
-    fn configure(&self, cx: &Context<'_>) -> Result<()> {
+    fn configure(&self, cx: &Context) -> Result<()> {
         let has_units = || self.is_configured(cx);
         // If this step is repeated, it must not replace what the operator has applied since.
         if has_units() {

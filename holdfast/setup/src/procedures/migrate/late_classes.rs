@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use anyhow::Result;
-use holdfast_cluster::client::classes;
+use holdfast_cluster::commands::classes::change;
 use holdfast_cluster::procedure::Context;
 use holdfast_cluster::server::local_directories::binds;
 use holdfast_system::escape;
@@ -16,7 +16,7 @@ use holdfast_system::safe_path::RootedPath;
 use crate::migrate::Data;
 
 /// Leaves the directories alone that have another class of their own, or that the cluster serves already.
-pub(super) fn apply(cx: &Context<'_>, data: &Data) -> Result<()> {
+pub(super) fn apply(cx: &Context, data: &Data) -> Result<()> {
     let config = cx.config()?;
     let served = binds(&config.units);
     let is_imported = |path: &Path| {
@@ -41,7 +41,7 @@ pub(super) fn apply(cx: &Context<'_>, data: &Data) -> Result<()> {
             // The command that has given the class may have been killed before it reached all the contents.
             Some(_) => {}
         }
-        classes::apply_below(&directory, &rule.class, &own, cx.console)?;
+        change::apply_below(&directory, &rule.class, &own)?;
     }
     Ok(())
 }

@@ -52,7 +52,7 @@ pub struct Migration<'a> {
 }
 
 impl Migration<'_> {
-    pub fn run(&self, cx: &Context<'_>) -> Result<Ended> {
+    pub fn run(&self, cx: &Context) -> Result<Ended> {
         let session = Session::open(cx, NAME)?;
         let data = self.data;
         // An unfinished migration that cannot be undone is continued instead of beginning a new one.

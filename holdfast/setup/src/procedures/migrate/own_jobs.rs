@@ -53,14 +53,14 @@ pub(super) fn guard_step() -> Step {
 
 impl Job {
     /// Plans and lists what happens to the jobs. Each warning needs an answer, which `--yes` does not give.
-    pub(super) fn review_jobs(&mut self, cx: &Context<'_>) -> Result<()> {
+    pub(super) fn review_jobs(&mut self, cx: &Context) -> Result<()> {
         let future = self.future_config(cx)?;
         let mut plan = Plan::new(&future, &[]);
         let is_answered = self.accept || cx.is_dry_run;
         let mut confirmed = Vec::new();
         for job in plan.verdicts.iter().filter(|job| job.fate == Fate::Doubtful) {
             let question = format!("{job}. Does this job use the PBX's files, so that it must not run on a standby?");
-            if !is_answered && !cx.is_unattended && cx.console.confirm(&question)? {
+            if !is_answered && cx.ask(&question)? {
                 confirmed.push(job.name.clone());
             }
         }
@@ -77,8 +77,7 @@ impl Job {
         }
         let needs_answer = !is_answered && plan.verdicts.iter().any(|job| job.needs_answer);
         ensure!(
-            !needs_answer
-                || (!cx.is_unattended && cx.console.confirm("Do you accept those warnings about the jobs?")?),
+            !needs_answer || cx.ask("Do you accept those warnings about the jobs?")?,
             "the warnings about the jobs need your answer. Change or remove those jobs, or accept what the warnings say \
              with --accept; see \"Your own jobs\" in docs/migrate.md"
         );
@@ -86,7 +85,7 @@ impl Job {
         Ok(())
     }
 
-    pub(super) fn guard_jobs(&self, cx: &Context<'_>) -> Result<()> {
+    pub(super) fn guard_jobs(&self, cx: &Context) -> Result<()> {
         self.own_jobs.apply()?;
         // No guarded job starts during the cut-over. One that runs already would see the directories being set aside.
         if let Some(device) = Mounts::read()?.device_at(&cx.config()?.mount.path)
@@ -97,7 +96,7 @@ impl Job {
         Ok(())
     }
 
-    pub(super) fn install_jobs(&self, cx: &Context<'_>, node: usize) -> Result<()> {
+    pub(super) fn install_jobs(&self, cx: &Context, node: usize) -> Result<()> {
         let config = cx.config()?;
         let jobs = jobs::export(&config);
         if node == config.this || jobs.is_empty() {

@@ -13,12 +13,13 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
+use holdfast_cluster::client::block_on;
 use holdfast_cluster::client::nodes::Nodes;
-use holdfast_cluster::commands::screen::{Flags, Screen};
+use holdfast_cluster::procedure::{Context, Flags};
 use holdfast_cluster::server::profiles::{RECORD_FILE, Record};
 use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::question;
-use holdfast_cluster::terminal::target::{self, Target};
+use holdfast_cluster::terminal::target::Target;
 use holdfast_config::{Config, Unit, defaults, edit, text};
 use holdfast_health::status::words;
 use holdfast_proto::control::SharedFile;
@@ -267,12 +268,11 @@ impl UpdateProfile {
 
     /// Replicates the directories, as `holdfast migrate --add` does.
     fn take_in(&self, config: &Config, directories: Vec<PathBuf>) -> Result<()> {
-        let screen = Screen::default();
         let flags = Flags {
             dry_run: false,
             yes: self.yes,
         };
-        let context = screen.context_at(NAME, config.file.clone(), config.socket.clone(), flags)?;
+        let context = Context::new(&config.file, &config.socket, flags)?.undo_on_interrupt(NAME);
         let added = add_directories(&context, directories, false);
         added.context("the units and scripts are installed, but the new directories are not. Repeat the command")?;
         Ok(())
@@ -295,7 +295,7 @@ fn ensure_no_edit_is_lost(config: &Config, site: &Site, files: &[SharedFile]) ->
     let mut versions = with_contents(files, &site.files);
     versions.extend_from_slice(files);
     for node in (0..config.cluster.nodes.len()).filter(|node| *node != config.this) {
-        let checked = target::run(Nodes(config).ensure_known_files(node, versions.clone()));
+        let checked = block_on(Nodes(config).ensure_known_files(node, versions.clone()));
         checked.map_err(|error| anyhow!("{error:#}. Nothing was changed"))?;
     }
     Ok(())
@@ -317,8 +317,7 @@ fn install(config: &Config, site: &Site, files: &[SharedFile], text: Option<Stri
     };
     // A process has one handler for Ctrl-C, which `take_in` needs. Here the signal ends the process, and the daemon
     // takes the procedure over.
-    let screen = Screen::default();
-    let context = screen.bare_context(config.file.clone(), config.socket.clone(), Flags::default())?;
+    let context = Context::new(&config.file, &config.socket, Flags::default())?;
     job.run(&context, interrupts)?;
     if changes_config {
         confirm_retention(Target::of(config), false);
@@ -332,7 +331,7 @@ fn write_record(config: &Config, record: &Record) -> Result<()> {
     let count = config.cluster.nodes.len();
     for step in 1..=count {
         let node = (config.this + step) % count;
-        target::run(Nodes(config).replace_files(node, vec![record.to_file()]))?;
+        block_on(Nodes(config).replace_files(node, vec![record.to_file()]))?;
     }
     Ok(())
 }

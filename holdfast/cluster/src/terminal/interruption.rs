@@ -10,13 +10,13 @@ use holdfast_health::status::words;
 
 use crate::client;
 use crate::client::idle::Interrupts;
-use crate::terminal::output;
+use crate::terminal::{output, progress};
 
 const CANCEL_WITHIN: Duration = Duration::from_secs(5);
 
 /// Returns the number of calls that a command would interrupt, if there are any and standard error is a terminal.
 pub async fn calls_at_stake(socket: &Path, interrupts: Interrupts<'_>) -> Option<u64> {
-    if !output::is_progress_shown() {
+    if !progress::is_shown() {
         return None;
     }
     // Errors are ignored here, because the command itself reports a daemon that does not answer.
@@ -36,8 +36,7 @@ pub async fn warn(socket: &Path, interrupts: Interrupts<'_>) -> bool {
     if let Some(count) = at_stake {
         let calls = words::count(count, "call");
         let seconds = CANCEL_WITHIN.as_secs();
-        output::progress("");
-        output::complain(&format!(
+        output::note(&format!(
             "This interrupts {calls} in progress. Press Ctrl-C within {seconds} seconds to cancel."
         ));
         tokio::time::sleep(CANCEL_WITHIN).await;

@@ -10,8 +10,8 @@ use holdfast_storage::meta::class::{Class, is_call_record};
 use holdfast_system::escape;
 use holdfast_system::safe_path::{Node, RootedPath, TooDeep, Walk, is_too_deep};
 
-use crate::Observer;
 use crate::error::{Error, Result};
+use crate::terminal::progress;
 
 /// The extended attribute that has the class.
 pub const CLASS: &str = "holdfast.class";
@@ -62,7 +62,7 @@ pub struct Applied {
 
 /// Gives everything below the directory `top` this class. `own` has the inode numbers of the directories that keep a
 /// class of their own. They are left out, with all that is below them. So are call records, if the class is `logs`.
-pub fn apply_below(top: &RootedPath, class: &str, own: &HashSet<u64>, observer: &dyn Observer) -> Result<Applied> {
+pub fn apply_below(top: &RootedPath, class: &str, own: &HashSet<u64>) -> Result<Applied> {
     let failed = |error| explain(&top.path(), error);
     let mut applied = Applied::default();
     let mut walk = Walk::default();
@@ -96,13 +96,13 @@ pub fn apply_below(top: &RootedPath, class: &str, own: &HashSet<u64>, observer: 
             count => applied.changed += count.map_err(|error| explain(&path.path(), error))?,
         }
         if applied.changed.is_multiple_of(1000) {
-            observer.progress(
+            progress::show(
                 0,
                 0,
                 format!("{} done, at {}", applied.changed, escape::path(path.path())),
             );
         }
     }
-    observer.clear_progress();
+    progress::clear();
     Ok(applied)
 }
