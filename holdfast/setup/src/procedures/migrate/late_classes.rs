@@ -36,7 +36,7 @@ pub(super) fn apply(cx: &Context, data: &Data) -> Result<()> {
             continue;
         }
         match given.iter().find(|given| given.path == escape::path(&rule.path)) {
-            None => directory.node()?.set_attribute(classes::CLASS, rule.class.as_bytes())?,
+            None => directory.node()?.set_attribute(change::CLASS, rule.class.as_bytes())?,
             Some(given) if given.class != rule.class => continue,
             // The command that has given the class may have been killed before it reached all the contents.
             Some(_) => {}
