@@ -37,7 +37,7 @@ fn upward_imports(krate: &str, layers: &[&str]) -> Vec<String> {
 
 #[test]
 fn storage_has_no_import_cycles() {
-    let layers = "types zeros error disk meta data log overlay plan store integrity snapshot apply resync open";
+    let layers = "types zeros error disk meta data log plan overlay store integrity snapshot apply resync open";
     let layers: Vec<_> = layers.split(' ').collect();
     assert_eq!(upward_imports("storage", &layers), [""; 0]);
 }

@@ -97,8 +97,3 @@ fn tls(document: &Document, raw: Option<raw::Tls>) -> Tls {
 pub(crate) fn is_word(text: &str, longest: usize, allowed: impl Fn(char) -> bool) -> bool {
     (1..=longest).contains(&text.len()) && text.chars().all(allowed)
 }
-
-/// Converts a duration to whole milliseconds. Configured durations are far below the limit of `u64`.
-pub(crate) fn to_ms(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use holdfast_system::escape;
 
-use crate::check::to_ms;
 use crate::error::ConfigError;
 use crate::limits::FINDINGS_MAX;
 use crate::quantity::Quantity;
+use crate::quantity::to_ms;
 use crate::{key, raw, syntax, text, types};
 
 pub(crate) struct Document {

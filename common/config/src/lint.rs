@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::check::to_ms;
 use crate::document::shorten;
+use crate::quantity::to_ms;
 use crate::{Config, Unit, UnitControl, key};
 
 /// Words that mean something only to a shell.

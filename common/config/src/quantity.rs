@@ -66,3 +66,8 @@ impl Quantity {
         }
     }
 }
+
+/// Converts a duration to whole milliseconds. Configured durations are far below the limit of `u64`.
+pub(crate) fn to_ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -22,8 +22,9 @@ use std::time::Duration;
 
 use toml::Value;
 
-use crate::check::{is_word, to_ms};
+use crate::check::is_word;
 use crate::document::{Document, shorten};
+use crate::quantity::to_ms;
 use crate::units::sip_target;
 use crate::{KERNEL_SLACK, Node, Priorities, SipTarget, Timers, Vip, VipAddress, VipCommands, network, raw, types};
 

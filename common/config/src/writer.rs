@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use toml::Value;
 
-use crate::check::to_ms;
 use crate::key;
+use crate::quantity::to_ms;
 
 #[derive(Default)]
 pub(crate) struct Writer {

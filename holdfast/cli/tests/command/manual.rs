@@ -9,16 +9,18 @@ use holdfast::generate;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-const PRODUCT: [&str; 13] = [
+const PRODUCT: [&str; 15] = [
     "common/config",
     "common/health",
     "common/system",
     "fuse-mount",
-    "holdfast/admin",
+    "holdfast/backup",
     "holdfast/cli",
+    "holdfast/cluster",
     "holdfast/daemon",
     "holdfast/monitoring",
     "holdfast/recordings",
+    "holdfast/setup",
     "replicator",
     "storage",
     "vip-agent",

@@ -33,13 +33,16 @@ pub const NAME: &str = "migrate";
 /// How long to wait for the guards. A standby may be catching up, or a job may have a file open for a moment.
 const GUARDS_WITHIN: Duration = Duration::from_secs(3);
 
+/// This node's future configuration and the profile's files, and the compared files that the migration must not copy to
+/// the other servers.
+type Requested = (MigrateRequest, Vec<PathBuf>);
+
 pub struct Migration<'a> {
     pub data: &'a Data,
     /// Returns the further directories that the PBX's own settings name.
     pub discover: &'a dyn Fn() -> Result<Vec<PathBuf>>,
-    /// Returns this node's future configuration and the profile's files, and the compared files that the migration must
-    /// not copy to the other servers. It may ask the operator.
-    pub request: &'a dyn Fn(&Data) -> Result<(MigrateRequest, Vec<PathBuf>)>,
+    /// It may ask the operator.
+    pub request: &'a dyn Fn(&Data) -> Result<Requested>,
     /// This node's configuration with the classes that it lacks and with `new_timeout`, if that changes it.
     pub with_classes: Option<String>,
     /// The election timeout that suits this PBX better than the present one.
