@@ -158,3 +158,18 @@ fn encode(route: &RouteMessage) -> Vec<u8> {
     route.emit(&mut bytes);
     bytes
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The text follows the source of 0.5.0. An unreadable file would silently count as empty.
+    #[test]
+    fn the_notes_of_an_earlier_release_are_read() {
+        let text = r#"{"2":{"vips":[["192.0.2.1",700]],"routes":[[2,0]]}}"#;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, text).unwrap();
+        let memory = RouteMemory::open(Vec::new(), file.path().to_owned());
+        assert_eq!(serde_json::to_string(&memory.notes).unwrap(), text);
+    }
+}

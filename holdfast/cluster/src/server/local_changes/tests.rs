@@ -58,3 +58,17 @@ fn only_contents_that_the_pbx_lacks_are_changes_until_they_are_dismissed() {
     directory.dismiss(&shown).unwrap();
     assert_eq!((scan().0, scan().1), (vec![(path("edited"), Other)], visited));
 }
+
+/// The file's name and text follow the source of 0.5.0.
+#[test]
+fn a_baseline_of_an_earlier_release_is_read() {
+    let text =
+        r#"{"files":{"a/b":{"size":3,"modified":[7,8],"changed":[9,10],"digest":"ab"}},"unlisted_until":[11,12]}"#;
+    let top = tempfile::tempdir().unwrap();
+    let baselines = top.path().join("baselines");
+    let name = format!("{}.json", &blake3::hash(b"/etc/asterisk").to_hex()[..16]);
+    fs::create_dir(&baselines).unwrap();
+    fs::write(baselines.join(name), text).unwrap();
+    let mut directory = LocalDirectory::new(&top.path().join("holdfast.toml"), Path::new("/etc/asterisk"));
+    assert_eq!(serde_json::to_string(&directory.load().unwrap()).unwrap(), text);
+}
