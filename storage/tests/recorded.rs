@@ -228,7 +228,7 @@ fn a_recorded_store_with_bypassed_blocks_is_what_it_was() {
     assert_eq!(recording(&today), fixtures::read(FILE_3));
 }
 
-/// This ensures that a node with the previous release can read a store of format 2 that this release writes.
+/// This ensures that the encoding of a store of format 2 does not change.
 #[test]
 fn what_is_written_today_is_what_was_recorded() {
     assert_eq!(recording(&live()), fixtures::read(FILE));

@@ -25,7 +25,7 @@ pub fn quoted(bytes: impl AsRef<[u8]>) -> String {
 
 /// Escapes control characters only, and so leaves the result of [`escape`] unchanged.
 ///
-/// This is for text that should be escaped already but may not be, such as a message from a node that runs an older release.
+/// This is for text that should be escaped already but may not be, such as a message from another node.
 pub fn printable(text: &str) -> String {
     escape_where(text.as_bytes(), is_control)
 }

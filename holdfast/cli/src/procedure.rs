@@ -61,7 +61,7 @@ pub enum Command {
 
 #[derive(Args)]
 pub struct Which {
-    /// The procedure, if a restore is unfinished beside another [default: the restore]
+    /// The procedure, if both a restore and another one are unfinished [default: the restore]
     #[arg(value_parser = KINDS.map(|(name, _)| name))]
     name: Option<String>,
     #[command(flatten)]

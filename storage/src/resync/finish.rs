@@ -27,7 +27,7 @@ pub struct Joint {
     /// was not the leader, `term` is the term of the checkpoint's entry and `leader` is 0.
     pub term: Term,
     pub leader: u64,
-    /// The source's newest span of entries after everything had been read. An older release does not report it.
+    /// The source's newest span of entries after everything had been read, if it has one.
     pub source_tip: Option<Span>,
     /// The span before `source_tip`. It holds the latest changes if `source_tip` only has the entry that ends the
     /// resync.

@@ -923,7 +923,7 @@ catalog! {
             clear`.",
     }
     Unclassified = "unclassified", Host, Alarm {
-        text: "A node that runs an older release reports a problem.",
+        text: "A node that runs another release reports a problem that this release does not know.",
         advice: "Follow its advice, and finish the [upgrade](operations.md#upgrade).",
     }
     VipInNetworkFile = "vip-in-network-file", Host, Alarm {

@@ -246,7 +246,7 @@ pub fn service(cluster: &Cluster<'_>) -> State {
             State::Failed(format!("the PBX cannot serve on {name}: {}", reasons.join("; ")))
         }
         Some(Outage::VipNotHeld) => State::Stalled(format!("{name} does not hold the VIP")),
-        _ if agent.units.is_empty() => State::MET,
+        _ if agent.units.is_empty() && !outage.is_some_and(Outage::is_of_vip) => State::MET,
         _ if cluster.in_force(Key::Stop).is_some() => {
             State::Settled("The PBX stays stopped until `holdfast pbx start`.".to_owned())
         }
@@ -322,7 +322,8 @@ pub fn readiness(cluster: &Cluster<'_>, name: &str) -> State {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_proto::control::ClusterStatus;
+    use holdfast_health::catalog::{Finding, Findings};
+    use holdfast_proto::control::{ClusterStatus, NodeStatus, PeerView, Role};
 
     use super::State::{Failed, Good, Stalled, Starting};
     use super::*;
@@ -346,6 +347,32 @@ mod tests {
         assert_eq!(end(&[Starting]), (101, false));
         assert_eq!(end(&[Stalled]), (30, false));
         assert_eq!(end(&[Good, Failed]), (1, false));
+    }
+
+    #[test]
+    fn a_cluster_without_units_serves_only_if_its_vip_works() {
+        for is_cut_off in [false, true] {
+            let agent = AgentReport {
+                findings: Some(Findings::NONE.with_if(is_cut_off, Finding::GatewayUnreachable).bits()),
+                ..AgentReport::default()
+            };
+            let node = NodeStatus {
+                role: Role::Active.into(),
+                writable: true,
+                agent: Some(agent),
+                ..NodeStatus::default()
+            };
+            let status = ClusterStatus {
+                nodes: vec![PeerView {
+                    status: Some(node),
+                    reachable: true,
+                    ..PeerView::default()
+                }],
+                ..ClusterStatus::default()
+            };
+            let state = service(&Cluster::of(&status));
+            assert_eq!(matches!(state, Stalled(_)), is_cut_off, "{state:?}");
+        }
     }
 
     #[test]

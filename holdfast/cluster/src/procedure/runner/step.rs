@@ -323,7 +323,7 @@ pub struct Procedure {
     /// The id is higher than that of every earlier procedure of this kind on this node. In a record of release 0.3.0,
     /// which has no ids, it is 0.
     pub id: u64,
-    /// The orders that the procedure gives name it as their owner. This is false if an earlier release is involved;
+    /// The orders that the procedure gives name it as their owner. This is false if 0.3.0 or older has begun it;
     /// every order that was given on this node then counts as the procedure's own.
     pub marks_orders: bool,
     /// Whether the PBX worked before the procedure interrupted it. If that is unknown, it counts as having worked.
