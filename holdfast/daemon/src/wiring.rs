@@ -177,6 +177,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, replacements: &Replacements) -> (Rout
     let socket = both
         .clone()
         .add_service(CoordinatorServer::new(CoordinatorService {
+            applies: Arc::default(),
             local: local.clone(),
             peers: peers.clone(),
             register: register.clone(),

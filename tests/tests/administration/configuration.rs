@@ -240,6 +240,25 @@ fn a_node_that_was_down_installs_the_change_from_any_peer_and_only_once() {
     assert_says(config(&away, &["diff"]), 1, &["own-probe"]);
 }
 
+/// A procedure that has lost its process learns in this way whether its configuration was applied.
+#[test]
+fn a_dry_run_waits_for_an_apply_whose_command_has_ended() {
+    let (lab, active) = lab_with_pbx();
+    let slow = lab.others(active.name())[0];
+    edit(&active, "old-probe", "new-probe");
+    slow.pause().unwrap();
+    let interrupted = active.exec_within(&["timeout", "0.5", "holdfast", "config", "apply"], PATIENCE);
+    assert_eq!(interrupted.unwrap().status.code(), Some(124));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            std::thread::park_timeout(seconds(1));
+            slow.resume().unwrap();
+        });
+        assert_says(config(&active, &["apply", "--dry-run"]), 0, &[]);
+        assert!(text(lab.others(active.name())[1]).contains("new-probe"));
+    });
+}
+
 #[test]
 fn a_node_that_cannot_install_a_missed_change_reports_it_and_retries() {
     let (lab, active) = lab_with_pbx();

@@ -135,12 +135,15 @@ fn create(path: &Path, file: &SharedFile) -> Result<()> {
     created.with_context(|| format!("writing {}", escape::path(path)))
 }
 
-/// Undoes `install`. It also removes the directories that become empty, except for `directory`.
+/// Undoes `install`. It also removes the directories below `directory` that become empty.
 pub fn remove(directory: &Path, written: &[impl AsRef<Path>]) -> Result<()> {
     for path in written.iter().rev().map(AsRef::as_ref).filter(|path| path.exists()) {
         let removed = RootedPath::entry(path).and_then(|file| file.remove_file());
         removed.with_context(|| format!("removing {}", escape::path(path)))?;
-        if let Some(parent) = path.parent().filter(|parent| *parent != directory) {
+        if let Some(parent) = path
+            .parent()
+            .filter(|parent| *parent != directory && parent.starts_with(directory))
+        {
             // This fails harmlessly while the directory has other files.
             let _ = RootedPath::entry(parent)?.remove_directory();
         }
@@ -193,4 +196,20 @@ pub fn replace(config: &Config, files: &[SharedFile]) -> Result<Option<String>> 
         }
     }
     Ok(replaced.shown()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_undo_leaves_the_directories_of_others() {
+        let own = tempfile::tempdir().unwrap();
+        let other = tempfile::tempdir().unwrap();
+        let files = [file("tls/key", 0o600, ""), file(other.path().join("key"), 0o600, "")];
+        remove(own.path(), &install(own.path(), &files).unwrap()).unwrap();
+        for directory in [own, other] {
+            assert_eq!(fs::read_dir(&directory).unwrap().count(), 0);
+        }
+    }
 }

@@ -35,6 +35,8 @@ pub(crate) struct CoordinatorService {
     pub(crate) peers: Arc<Peers>,
     pub(crate) register: Arc<Register>,
     pub(crate) participant: ParticipantService,
+    /// Each apply has a read lock until its end. A dry run waits for the write lock, and so judges their outcome.
+    pub(crate) applies: Arc<tokio::sync::RwLock<()>>,
 }
 
 enum Member {
@@ -207,6 +209,10 @@ impl Coordinator for CoordinatorService {
         let ApplyRequest {
             text, dry_run, force, ..
         } = request.into_inner();
+        if dry_run {
+            drop(self.applies.write().await);
+        }
+        let applying = self.applies.clone().read_owned().await;
         let text = match text {
             Some(text) => text,
             None => self.own_text().await?,
@@ -225,7 +231,12 @@ impl Coordinator for CoordinatorService {
         };
         let parts = self.members()?.into_iter().map(part).collect();
         // A separate task completes the transaction even if the operator presses Ctrl-C.
-        let answer = tokio::spawn(apply(self.clone(), parts, request, dry_run)).await;
+        let transaction = apply(self.clone(), parts, request, dry_run);
+        let answer = tokio::spawn(async move {
+            let _applying = applying;
+            transaction.await
+        })
+        .await;
         answer
             .map_err(|panic| Status::internal(panic.to_string()))?
             .map(Response::new)

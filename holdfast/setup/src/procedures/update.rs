@@ -66,6 +66,10 @@ impl job::Job for Job {
             *check == Check::ConfigurationHasChanged,
             "an update has no check {check:?}"
         );
+        // The daemon completes an apply whose command has ended. A dry run waits for that, whatever its own verdict is.
+        if read_config(cx)? == self.previous {
+            let _ = block_on(cluster::apply(cx, &self.previous, true));
+        }
         Ok(State::once(
             read_config(cx)? != self.previous,
             "this node has the previous configuration",

@@ -309,7 +309,6 @@ fn install(config: &Config, site: &Site, files: &[SharedFile], text: Option<Stri
         contents: String::from_utf8_lossy(&file.contents).into_owned(),
         previous: site.files.get(&file.path).cloned(),
     };
-    let changes_config = text.is_some();
     let job = Job {
         files: files.iter().map(stored).collect(),
         previous: site.config.clone(),
@@ -318,11 +317,12 @@ fn install(config: &Config, site: &Site, files: &[SharedFile], text: Option<Stri
     // A process has one handler for Ctrl-C, which `take_in` needs. Here the signal ends the process, and the daemon
     // takes the procedure over.
     let context = Context::new(&config.file, &config.socket, Flags::default())?;
-    job.run(&context, interrupts)?;
-    if changes_config {
+    let ended = job.run(&context, interrupts);
+    // The configuration may have changed even if the update has failed afterwards.
+    if holdfast_config::text::read(&config.file).is_ok_and(|present| present != site.config) {
         confirm_retention(Target::of(config), false);
     }
-    Ok(())
+    ended.map(drop)
 }
 
 /// Writes the record of the installed profile on all nodes. This node comes last, so that a repeated command finds the
