@@ -23,7 +23,9 @@ use holdfast_system::escape::printable;
 
 use crate::client::idle::Interrupts;
 use crate::client::outcome::{State, Waiter};
-use crate::client::pbx::{is_working, obstacle_to_start, surveyed_status, wait_until_running, wait_until_stopped};
+use crate::client::pbx::{
+    has_healthy_units, obstacle_to_start, surveyed_status, wait_until_running, wait_until_stopped,
+};
 use crate::client::{self, Daemon, block_on};
 use crate::commands::idle::WhenIdle;
 use crate::commands::outcome::WaitForPbx;
@@ -188,7 +190,7 @@ fn restart(target: &Target) -> Result<()> {
         })?;
         let status = block_on(client::status(&socket))?;
         return match Cluster::of(&status) {
-            cluster if is_working(&cluster) => say(DONE),
+            cluster if has_healthy_units(&cluster) => say(DONE),
             // Somebody has stopped the PBX meanwhile, and the procedure has reported that.
             cluster if cluster.in_force(Key::Stop).is_some() => Ok(()),
             // Only an operator's order starts what was stopped through systemd or Docker.

@@ -139,7 +139,7 @@ pub(crate) fn active_is(cluster: &Cluster<'_>, wanted: impl Fn(&str) -> bool) ->
 }
 
 pub fn works(cluster: &Cluster<'_>) -> State {
-    match pbx::is_working(cluster) {
+    match pbx::is_serving(cluster) {
         true => State::MET,
         false => State::Failed("the PBX does not work".to_owned()),
     }
@@ -152,7 +152,7 @@ pub(crate) fn can_start(cluster: &Cluster<'_>) -> State {
 /// Judges whether the PBX has started. Unlike `pbx::serves`, it does not wait until a standby has reached the PBX.
 pub(crate) fn has_started(cluster: &Cluster<'_>) -> State {
     match pbx::serves(cluster) {
-        state @ (State::Starting(_) | State::Stalled(_)) if !pbx::is_working(cluster) => state,
+        state @ (State::Starting(_) | State::Stalled(_)) if !pbx::has_healthy_units(cluster) => state,
         _ => State::MET,
     }
 }

@@ -107,7 +107,7 @@ impl<'a, J: Job> Live<'a, J> {
         let cluster = Cluster::of(&status);
         let own = cluster
             .active()
-            .filter(|node| node.name == status.asked && pbx::is_working(&cluster));
+            .filter(|node| node.name == status.asked && pbx::has_healthy_units(&cluster));
         if let Some(agent) = own.and_then(|node| node.agent()) {
             self.note_start(agent.units_healthy_unix_ms);
         }

@@ -31,6 +31,8 @@ pub struct Job {
     pub previous: String,
     /// The configuration after the update, or `None` if it stays.
     pub text: Option<String>,
+    /// The configuration has been seen to change. If it is the previous one again, the operator has put that back.
+    pub has_changed: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -70,8 +72,9 @@ impl job::Job for Job {
         if read_config(cx)? == self.previous {
             let _ = block_on(cluster::apply(cx, &self.previous, true));
         }
+        self.has_changed |= read_config(cx)? != self.previous;
         Ok(State::once(
-            read_config(cx)? != self.previous,
+            self.has_changed,
             "this node has the previous configuration",
         ))
     }
@@ -130,19 +133,25 @@ impl Job {
         outcome
     }
 
+    /// Returns true if the operator has written the `present` configuration, which a repeated step must not replace.
+    fn is_overruled_by(&self, present: &str) -> bool {
+        self.text.as_deref() != Some(present) && (self.has_changed || present != self.previous)
+    }
+
     fn apply(&self, cx: &Context, config: &Config, text: &str) -> Result<()> {
         let present = read_config(cx)?;
+        if self.is_overruled_by(&present) {
+            return Err(Superseded("the configuration was edited during the update. Repeat the command".into()).into());
+        }
         if present == self.previous {
             // vip-agent raises an alarm if it finds a unit running on a standby, so services that become units stop there.
             for node in (0..config.cluster.nodes.len()).filter(|node| *node != config.this) {
                 block_on(Nodes(config).stop_new_services(node, text.to_owned()))?;
             }
-        } else if present != text {
-            // If this step is repeated, it must not replace what the operator has written since.
-            return Err(Superseded("the configuration was edited during the update. Repeat the command".into()).into());
         }
         let request = ApplyRequest {
             text: Some(text.to_owned()),
+            of_procedure: cx.is_unattended,
             ..ApplyRequest::default()
         };
         let answer = block_on(cluster::request_apply(cx, request))?;
@@ -160,4 +169,22 @@ impl Job {
 
 fn read_config(cx: &Context) -> Result<String> {
     text::read(&cx.config_file).with_context(|| format!("reading {}", escape::path(&cx.config_file)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_apply_replaces_neither_an_edit_nor_a_rollback() {
+        for (has_changed, expected) in [(false, [false, false, true]), (true, [true, false, true])] {
+            let job = Job {
+                files: Vec::new(),
+                previous: "old".to_owned(),
+                text: Some("new".to_owned()),
+                has_changed,
+            };
+            assert_eq!(["old", "new", "edited"].map(|text| job.is_overruled_by(text)), expected);
+        }
+    }
 }

@@ -150,10 +150,10 @@ pub(crate) fn run(cx: &Context, repository: &Repository, options: &Options) -> R
     let now = cx.status()?;
     let cluster = Cluster::of(&now);
     let id = session.identify();
-    let is_working = pbx::is_working(&cluster);
+    let has_healthy_units = pbx::has_healthy_units(&cluster);
     // During maintenance, Holdfast does not start what the operator has stopped by hand.
     let is_left_stopped =
-        cluster.in_force(Key::Stop).is_some() || (cluster.in_force(Key::Maintenance).is_some() && !is_working);
+        cluster.in_force(Key::Stop).is_some() || (cluster.in_force(Key::Maintenance).is_some() && !has_healthy_units);
     // If an earlier release has begun this restore, it has also given the order to stop, and that order has no
     // owner.
     let is_marked = !owes_unmarked_start && earlier.as_ref().is_none_or(|marker| marker.procedure.is_some());
@@ -171,7 +171,9 @@ pub(crate) fn run(cx: &Context, repository: &Repository, options: &Options) -> R
             node: now.asked.clone(),
             id,
         }),
-        was_working: earlier.as_ref().map_or(Some(is_working), |marker| marker.was_working),
+        was_working: earlier
+            .as_ref()
+            .map_or(Some(pbx::is_serving(&cluster)), |marker| marker.was_working),
         work_dir: Some(std::path::absolute(&options.work_dir)?.into()),
         without_archive: options.without_archive,
     };

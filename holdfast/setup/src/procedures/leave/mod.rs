@@ -72,7 +72,7 @@ pub fn run(cx: &Context, to: Option<&Path>, start: Option<&str>, accept: bool) -
     orders.push(Key::Stop.to_string());
     let starts_pbx = cluster.in_force(Key::Stop).is_none();
     let (job, mut found) = Job::plan(&config, to, start, starts_pbx, accept)?;
-    if starts_pbx && !holdfast_cluster::client::pbx::is_working(&cluster) {
+    if starts_pbx && !holdfast_cluster::client::pbx::has_healthy_units(&cluster) {
         found.push(
             "the PBX does not work. Repair it, or run `holdfast pbx stop` to leave with a stopped PBX".to_owned(),
         );

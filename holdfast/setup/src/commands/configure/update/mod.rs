@@ -313,6 +313,7 @@ fn install(config: &Config, site: &Site, files: &[SharedFile], text: Option<Stri
         files: files.iter().map(stored).collect(),
         previous: site.config.clone(),
         text,
+        has_changed: false,
     };
     // A process has one handler for Ctrl-C, which `take_in` needs. Here the signal ends the process, and the daemon
     // takes the procedure over.
