@@ -320,7 +320,7 @@ fn install(config: &Config, site: &Site, files: &[SharedFile], text: Option<Stri
     let context = Context::new(&config.file, &config.socket, Flags::default())?;
     let ended = job.run(&context, interrupts);
     // The configuration may have changed even if the update has failed afterwards.
-    if holdfast_config::text::read(&config.file).is_ok_and(|present| present != site.config) {
+    if text::read(&config.file).is_ok_and(|present| present != site.config) {
         confirm_retention(Target::of(config), false);
     }
     ended.map(drop)
