@@ -17,7 +17,7 @@ cargo build --profile "$profile" --workspace --bins --locked
 # Root's optimised programs are also at a path that does not depend on the checkout.
 if [[ $profile == release && $cache == /var/cache/holdfast ]] && ! printenv CARGO_TARGET_DIR >/dev/null; then
     install -D --target-directory "$cache/target/release" \
-        "$programs"/{holdfast,vip-agent,holdfast-{bench,demo,lab,power,release,sim,torture}}
+        "$programs"/{holdfast,vip-agent,holdfast-{bench,demo,lab,power,sim,torture}}
     programs=$cache/target/release
 fi
 echo

@@ -10,4 +10,4 @@ directory=$1
 scripts/package.sh --output "$directory/holdfast.deb"
 rm --recursive --force "${directory:?}/usr"
 dpkg-deb --extract "$directory/holdfast.deb" "$directory"
-ln --symbolic --relative --target-directory "$directory/usr/bin" "$CARGO_TARGET_DIR"/debug/holdfast-{demo,lab,release}
+ln --symbolic --relative --target-directory "$directory/usr/bin" "$CARGO_TARGET_DIR"/debug/holdfast-{demo,lab}
