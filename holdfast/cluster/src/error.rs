@@ -36,7 +36,7 @@ pub enum Error {
     #[error("the daemon's answer lacks {0}; check that this command and the daemon are of the same release")]
     Incomplete(&'static str),
     /// An order is stored, but has not had its effect.
-    #[error("the command is recorded and stays in effect, but it was not carried out: {why}; see `holdfast status`")]
+    #[error("the command is recorded and stays in effect, but its goal was not reached: {why}; see `holdfast status`")]
     NotCarriedOut { why: String },
     /// The wait of `--when-idle` was cancelled.
     #[error("{why}. Nothing was changed")]

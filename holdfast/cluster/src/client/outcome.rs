@@ -263,9 +263,7 @@ pub fn service(cluster: &Cluster<'_>) -> State {
         Some(_) if agent.units.iter().any(|unit| unit.state().is_starting_or_stopping()) => {
             State::Starting(format!("the PBX is starting on {name}: {units}"))
         }
-        Some(outage) if outage.is_of_vip() => {
-            State::Stalled(format!("the VIP does not work on {name}; see `holdfast status`"))
-        }
+        Some(outage) if outage.is_of_vip() => State::Stalled(format!("the VIP does not work on {name}")),
         Some(_) => State::Stalled(format!("the PBX is not healthy on {name}: {units}")),
     }
 }
@@ -368,8 +366,10 @@ mod tests {
                     reachable: true,
                     ..PeerView::default()
                 }],
+                needs_agent: true,
                 ..ClusterStatus::default()
             };
+            assert_eq!(crate::procedure::cluster::works(&Cluster::of(&status)).obstacle(), None);
             let state = service(&Cluster::of(&status));
             assert_eq!(matches!(state, Stalled(_)), is_cut_off, "{state:?}");
         }

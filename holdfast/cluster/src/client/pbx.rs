@@ -16,7 +16,7 @@ use holdfast_config::Config;
 use holdfast_health::catalog::{Finding, Findings, Kind, Problem};
 use holdfast_health::status::Key;
 use holdfast_health::status::agent_report::{findings_of, problems_of_unit};
-use holdfast_health::status::serving::{Outage, outages, units_are_healthy};
+use holdfast_health::status::serving::units_are_healthy;
 use holdfast_health::status::view::Cluster;
 use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, ClusterStatus};
@@ -51,16 +51,6 @@ fn agent<'a>(cluster: &'a Cluster<'_>) -> Option<&'a AgentReport> {
 /// units.
 pub fn has_healthy_units(cluster: &Cluster<'_>) -> bool {
     !cluster.status.needs_agent || agent(cluster).is_some_and(units_are_healthy)
-}
-
-/// Returns true if the PBX serves, whether or not a standby has confirmed that yet.
-pub fn is_serving(cluster: &Cluster<'_>) -> bool {
-    let serves = |node| {
-        outages(cluster, node)
-            .iter()
-            .all(|outage| *outage == Outage::Unconfirmed)
-    };
-    !cluster.status.needs_agent || cluster.active().is_some_and(serves)
 }
 
 /// Returns the status once the active node has checked its software again, so that it shows an update that has only

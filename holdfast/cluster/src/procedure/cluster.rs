@@ -138,8 +138,9 @@ pub(crate) fn active_is(cluster: &Cluster<'_>, wanted: impl Fn(&str) -> bool) ->
     }
 }
 
+/// Judges whether a procedure owes a running PBX at its end. A broken VIP does not excuse it from that.
 pub fn works(cluster: &Cluster<'_>) -> State {
-    match pbx::is_serving(cluster) {
+    match pbx::has_healthy_units(cluster) {
         true => State::MET,
         false => State::Failed("the PBX does not work".to_owned()),
     }

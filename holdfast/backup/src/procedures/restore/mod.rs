@@ -173,7 +173,7 @@ pub(crate) fn run(cx: &Context, repository: &Repository, options: &Options) -> R
         }),
         was_working: earlier
             .as_ref()
-            .map_or(Some(pbx::is_serving(&cluster)), |marker| marker.was_working),
+            .map_or(Some(has_healthy_units), |marker| marker.was_working),
         work_dir: Some(std::path::absolute(&options.work_dir)?.into()),
         without_archive: options.without_archive,
     };
