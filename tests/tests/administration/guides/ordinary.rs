@@ -122,12 +122,13 @@ fn replace_with_link(standby: &Machine) {
         ln -s /srv/holdfast/var/lib/pbx pbx",
     );
     // The agent takes the condition of the bind out of the service's drop-in, and reloads systemd.
-    let is_reloaded = "systemctl cat pbx | grep -q MountPoint=/var/lib/pbx || systemctl show -p NeedDaemonReload pbx";
+    let is_reloaded =
+        "systemctl cat pbx | grep -q 'mountpoint.*/var/lib/pbx' || systemctl show -p NeedDaemonReload pbx";
     wait_output(standby, is_reloaded, "NeedDaemonReload=no");
 }
 
 fn a_standby_is_updated_and_starts_nothing(active: &Machine, standby: &Machine) {
-    wait_output(standby, "systemctl cat pbx", "ConditionPathIsMountPoint");
+    wait_output(standby, "systemctl cat pbx", "mountpoint --quiet");
     sh(
         standby,
         "sleep 2; systemctl start pbx; ! systemctl is-active pbx || exit 1; test ! -e /var/lib/pbx/starts; touch /root/slow",

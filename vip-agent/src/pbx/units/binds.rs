@@ -262,12 +262,11 @@ impl Binds {
             let UnitControl::Systemd { unit: service } = &unit.control else {
                 return None;
             };
-            let paths = self.binds_of(|other| other.critical || other.name == unit.name);
-            let marker = paths.first().map(|_| ("ConditionPathExists", self.marker.clone()));
-            let points = paths.into_iter().map(|(_, path)| ("ConditionPathIsMountPoint", path));
+            let binds = self.binds_of(|other| other.critical || other.name == unit.name);
             Some(Conditions {
                 service: service.clone(),
-                paths: marker.into_iter().chain(points).collect(),
+                binds: binds.into_iter().map(|(_, path)| path).collect(),
+                marker: self.marker.clone(),
                 start_limit: vip_agent_core::longest_start(unit.start_timeout),
                 settings: unit.drop_in.clone(),
                 restores_calls: unit.restores_calls,

@@ -85,7 +85,7 @@ fn a_renewed_certificate_and_the_sites_files_reach_the_standby_or_status_names_t
     assert_eq!(authority.register_phone(&machines).unwrap(), sh(n2, SERIAL));
     sh(
         n1,
-        "systemctl start certbot.service; systemctl show -p ConditionResult certbot | grep =no",
+        "systemctl start certbot.service; journalctl --unit certbot | grep exec-condition",
     );
     assert_eq!(sh(n1, SERIAL), first);
     wait_ok(n2);

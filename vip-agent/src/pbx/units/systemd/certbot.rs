@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use super::drop_ins::mount_condition;
 use super::{Systemd, is_booted};
 use crate::pbx::units::Binds;
 
@@ -29,11 +30,12 @@ pub(super) fn services() -> [String; 3] {
     NAMES.map(|name| format!("{name}.service"))
 }
 
-/// Returns the text of the drop-in. The mount in its heading distinguishes this node's drop-ins from those of another
-/// agent on the same machine.
-pub(super) fn drop_in(mount: &Path) -> String {
-    format!(
-        "# Written by Holdfast. Only the certificates in {mount:?} are renewed.\n\
-         [Unit]\nConditionPathIsMountPoint={DIRECTORY}\n"
-    )
+/// Returns the first line of the drop-in. The mount in it distinguishes this node's drop-ins from those of another agent
+/// on the same machine.
+pub(super) fn heading(mount: &Path) -> String {
+    format!("# Written by Holdfast. Only the certificates in {mount:?} are renewed.\n")
+}
+
+pub(super) fn condition() -> String {
+    format!("[Service]\n{}", mount_condition(&[DIRECTORY.into()]))
 }

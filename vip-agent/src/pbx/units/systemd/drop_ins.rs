@@ -50,9 +50,10 @@ const ASK_EVERY: Duration = Duration::from_secs(10);
 /// What the drop-in of a systemd service says.
 pub(crate) struct Conditions {
     pub service: String,
-    /// The service's conditions besides its permit. Each is a key of systemd's, such as `ConditionPathExists`, and a
-    /// path.
-    pub paths: Vec<(&'static str, PathBuf)>,
+    /// The directories that must be bound.
+    pub binds: Vec<PathBuf>,
+    /// The file in /run that must exist too, if there are such directories.
+    pub marker: PathBuf,
     /// The longest that the agent may wait for a start.
     pub start_limit: Duration,
     /// The further settings from the unit's key `drop_in`.
@@ -147,11 +148,11 @@ impl DropIns {
 
     /// Writes a drop-in for certbot, or removes it if it is not wanted and this node has written it.
     fn keep_certbot(&mut self, file: &ServiceFile, mount: &Path, is_wanted: bool) -> Result<()> {
-        let text = certbot::drop_in(mount);
+        let heading = certbot::heading(mount);
         if is_wanted {
-            return self.write(file, &text);
+            return self.write(file, &(heading + &certbot::condition()));
         }
-        if file.read().is_ok_and(|found| found == text) {
+        if file.read().is_ok_and(|found| found.starts_with(&heading)) {
             self.remove(file)?;
         }
         Ok(())
@@ -227,28 +228,44 @@ fn link(service: &str) -> PathBuf {
 fn text(conditions: &Conditions, delays: &str) -> String {
     let Conditions {
         service,
-        paths,
+        binds,
+        marker,
         start_limit,
         settings,
         ..
     } = conditions;
     let separator = if settings.is_empty() { "" } else { "\n\n" };
-    let permit = ("ConditionPathExists", Permit::of(service).file().to_owned());
-    let line = |(key, path): &(&str, PathBuf)| {
-        format!(
-            "{key}={}\n",
-            path.to_string_lossy().replace('%', "%%").replace('\n', " ")
-        )
-    };
-    let conditions: String = [&permit].into_iter().chain(paths).map(line).collect();
+    let permit = Permit::of(service).file().to_owned();
+    let line = |path: &PathBuf| format!("ConditionPathExists={}\n", path.to_string_lossy().replace('%', "%%"));
+    let files = [&permit].into_iter().chain(binds.first().map(|_| marker));
+    let conditions: String = files.map(line).collect();
     let helper = Template::Permit.instance(service);
     // `ExecCondition=` checks the permit again. In newer versions of systemd, `Restart=` ignores conditions, and a
     // site's drop-in can also reset them all by accident.
     format!(
         "{settings}{separator}[Unit]\nWants={helper}\nAfter={helper}\n{delays}{conditions}\
-         [Service]\nExecCondition=+/usr/bin/test -e {:?}\nTimeoutStartSec={}\n",
-        permit.1,
+         [Service]\nExecCondition=+/usr/bin/test -e {permit:?}\n{}TimeoutStartSec={}\n",
+        mount_condition(binds),
         start_limit.as_secs()
+    )
+}
+
+/// Returns the lines for `[Service]` that skip a start unless all these directories are mount points.
+pub(super) fn mount_condition(directories: &[PathBuf]) -> String {
+    if directories.is_empty() {
+        return String::new();
+    }
+    let argument = |directory: &PathBuf| {
+        let escaped = directory.to_string_lossy().replace('\\', r"\\").replace('"', r#"\""#);
+        format!(
+            " \"{}\"",
+            escaped.replace('\n', r"\n").replace('%', "%%").replace('$', "$$")
+        )
+    };
+    format!(
+        "# With ConditionPathIsMountPoint=, systemd itself would wait for a mount that does not answer.\n\
+         ExecCondition=+/bin/sh -c 'for path; do mountpoint --quiet \"$$path\" || exit 1; done' sh{}\n",
+        String::from_iter(directories.iter().map(argument))
     )
 }
 
@@ -264,4 +281,25 @@ fn permit_template_text() -> Result<String> {
          [Service]\nType=oneshot\nSlice=system.slice\nTimeoutStartSec=90\nExecStart={program:?} --before-start %i.service\n",
         permit::DIRECTORY
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn systemd_itself_tests_only_files_in_run() {
+        let conditions = Conditions {
+            service: "pbx.service".to_owned(),
+            binds: vec!["/etc/pbx".into(), r#"/srv/5% "of" $A\B"#.into()],
+            marker: "/run/holdfast/bound".into(),
+            start_limit: Duration::ZERO,
+            settings: String::new(),
+            restores_calls: false,
+        };
+        let text = text(&conditions, "") + &certbot::condition();
+        let mut own = text.lines().filter(|line| line.starts_with("Condition"));
+        assert!(own.all(|line| line.starts_with("ConditionPathExists=/run/")), "{text}");
+        assert!(text.contains(r#" sh "/etc/pbx" "/srv/5%% \"of\" $$A\\B""#), "{text}");
+    }
 }
