@@ -445,7 +445,6 @@ impl Pbx {
                 let dependencies = || self.dependencies[index].iter().map(|other| &self.units[*other]);
                 let context = Context {
                     dependencies_up: dependencies().all(|unit| unit.state == State::Healthy),
-                    is_its_turn: dependencies().all(|unit| unit.allows_start_of(&self.units[index].policy)),
                     dependency_suspect: dependencies().any(UnitTracker::is_suspect),
                     are_dependencies_checked,
                     maintenance: self.limits.maintenance,
@@ -475,16 +474,6 @@ impl Pbx {
             }
             Goal::Kill => self.units[index].kill(step),
         }
-    }
-
-    /// Returns the names of the starting units for which a stopped critical unit waits.
-    pub(super) fn awaited(&self) -> impl Iterator<Item = String> {
-        let all = self.units.iter().zip(&self.dependencies);
-        let waiting = all.filter(|(unit, _)| unit.policy.critical && unit.state == State::Stopped);
-        let dependencies = waiting.flat_map(|(_, indexes)| indexes.iter().map(|index| &self.units[*index]));
-        dependencies
-            .filter(|unit| unit.state == State::Starting)
-            .map(|unit| unit.policy.name.clone())
     }
 
     /// Requests an immediate check of the dependencies of a unit that has crashed, because one of them may be the

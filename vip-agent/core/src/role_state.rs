@@ -29,8 +29,6 @@ pub struct RoleState {
     pub is_in_maintenance: bool,
     /// Each `UNIT` or `UNIT/SERVICE` that somebody has stopped through systemd or Docker.
     pub stops: BTreeSet<String>,
-    /// The starting units for which a critical unit waits.
-    pub awaited: BTreeSet<String>,
     /// Rises when this node gains or loses the role, and when `holdfast pbx stop` begins or ends. Another node or a
     /// restore may change the data at those times.
     pub epoch: u64,
@@ -94,7 +92,6 @@ impl Core {
             is_fenced: self.is_fenced(self.last_step),
             is_in_maintenance: orders.maintenance,
             stops: self.pbx.stops().collect(),
-            awaited: self.pbx.awaited().collect(),
             epoch: self.role_history.epoch,
             role_began: self.role_history.began,
         }

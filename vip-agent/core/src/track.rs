@@ -89,8 +89,6 @@ struct Episode {
     death: Option<String>,
     /// The unit has been reported as up by what controls it, such as systemd or its `status` command.
     was_up: bool,
-    /// The latest check has found the unit passing its probes while systemd was still starting it.
-    is_ready_early: bool,
     /// How the unit's program has last ended, with its last output.
     last_error: Option<String>,
     /// Consecutive failed checks.
@@ -416,7 +414,6 @@ impl UnitTracker {
         // Note what others have done to the unit first, because a requested stop must not count as a fault below.
         self.observe_interventions(&check, now);
         self.observe_freezer(&check);
-        self.episode.is_ready_early = check.is_ready_early;
         if !matches!(check.seen, Seen::Unclear(_)) {
             self.is_script_at_work = check.is_script_at_work;
         }

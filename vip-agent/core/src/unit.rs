@@ -79,8 +79,6 @@ pub struct Check {
     /// The unit has no `calls_command`, or that has given no count.
     pub are_calls_unknown: bool,
     pub intervention: Option<Intervention>,
-    /// The unit passes its probes, although systemd is still starting it.
-    pub is_ready_early: bool,
     /// What runs of the unit belongs to a vendor's script that has not ended, such as the converter of an upgrade.
     pub is_script_at_work: bool,
 }
@@ -147,7 +145,6 @@ impl From<Seen> for Check {
             engine_error: None,
             has_calls: false,
             are_calls_unknown: false,
-            is_ready_early: false,
             is_script_at_work: false,
             intervention: None,
         }

@@ -222,8 +222,7 @@ impl Node {
             Verb::Look => Stage::AddHistory(Seen::Running.into()),
             Verb::Check => {
                 let reported = service.read().report("the service");
-                // Only the database has a unit after it.
-                match reported.allows_probes(unit != PBX && self.pbx.awaited().next().is_some()) {
+                match reported.allows_probes() {
                     true => Stage::Probe(reported.into(), self.now),
                     false => Stage::AddHistory(reported.into()),
                 }

@@ -32,7 +32,7 @@ const STORIES: [Story; 8] = [
     two_hangs_do_not_add_up,
     a_pbx_that_waits_for_its_database_is_not_killed,
     crashes_while_the_database_is_down_count_as_one,
-    the_pbx_starts_when_its_database_answers,
+    a_unit_serves_from_the_moment_that_it_answers,
 ];
 
 /// SplitMix64.
@@ -94,22 +94,22 @@ fn any_latency(random: &mut Random) -> u64 {
     random.pick(&[20, 300, 2000])
 }
 
-fn the_pbx_starts_when_its_database_answers(random: &mut Random) -> Verdict {
+fn a_unit_serves_from_the_moment_that_it_answers(random: &mut Random) -> Verdict {
     let latency = any_latency(random);
     let mut node = node(random, 0, Restart::No, latency);
-    node.services[DATABASE].report_late(40_000);
+    node.services[DATABASE].report_late(80_000);
+    node.services[PBX].report_late(80_000);
     let is_launched = |node: &Node| !node.services[PBX].read().is_down();
     require(node.run_until(30_000, is_launched), "the PBX has waited for systemd")?;
     require(
         node.services[DATABASE].listens(),
         "the PBX did not wait for its database",
     )?;
-    node.run(20_000);
-    let is_reported = node.services[DATABASE].read().is_up();
     require(
-        is_reported || !node.is_healthy(),
-        "a start that is under way is healthy",
+        node.run_until(40_000, Node::is_healthy),
+        "status has waited for systemd",
     )?;
+    node.run(90_000);
     start(&mut node, random)
 }
 

@@ -5,15 +5,10 @@
 //! 2. If it passed its checks until the dependency went down, it gets a new grace period when that is back.
 //! 3. If it was failing already, it keeps its count of failed checks, so that the times to detect two hangs do not add
 //!    up. It is restarted only after one whole probe has failed with its dependencies healthy.
-//! 4. A critical unit starts as soon as its dependencies pass their probes, even if systemd is still starting one. For
-//!    the other rules, that dependency is down until systemd has finished.
-
-use holdfast_config::Unit;
 
 use super::{Context, UnitTracker};
 use crate::clock::BootMs;
 use crate::mutation::Mutation;
-use crate::unit::State;
 
 /// The state of the units that one unit comes after, taken together.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -27,12 +22,6 @@ pub(super) enum Dependencies {
 }
 
 impl UnitTracker {
-    /// Applies rule 4. Returns true if this unit is far enough up for `follower`, which comes after it, to start.
-    pub(crate) fn allows_start_of(&self, follower: &Unit) -> bool {
-        let is_ready_early = self.state == State::Starting && self.episode.is_ready_early;
-        self.state == State::Healthy || (is_ready_early && follower.critical)
-    }
-
     /// Notes the state of the dependencies in this step.
     pub(super) fn follow_dependencies(&mut self, context: Context) {
         let was_down = self.dependencies == Dependencies::Down;

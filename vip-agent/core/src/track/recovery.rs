@@ -36,8 +36,6 @@ const ENGINE_PATIENCE: Duration = Duration::from_secs(5);
 pub(crate) struct Context {
     /// Every dependency has become healthy.
     pub dependencies_up: bool,
-    /// The dependencies allow this unit to start. See `UnitTracker::allows_start_of`.
-    pub is_its_turn: bool,
     /// The latest check of a dependency has failed, which may be why this unit's probes fail.
     pub dependency_suspect: bool,
     /// Each dependency has answered a check that was requested after this unit's uncounted crash.
@@ -57,7 +55,7 @@ impl UnitTracker {
         match self.state {
             // First find out whether the unit runs, because a probe may pass without it.
             State::Unknown => self.request_check(Verb::Look, POLL, step),
-            State::Stopped if may_start && context.is_its_turn => {
+            State::Stopped if may_start && context.dependencies_up => {
                 self.start_due = false;
                 self.enter(step.now, State::Starting, "");
                 self.begin(Verb::Start, step);

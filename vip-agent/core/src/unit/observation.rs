@@ -7,8 +7,8 @@
 //! 4. A PBX that answers 503 may be too slow to count its calls, so its last count still applies.
 //! 5. A `status` command may lag behind a start, so it proves a death only if it has reported the unit up since.
 //! 6. A start that somebody else has requested is left alone for the start timeout, and for at least 90 seconds.
-//! 7. Probes that pass while systemd is still starting the service do not make it healthy, but allow the critical units
-//!    after it to start.
+//! 7. A service whose program has been launched is healthy as soon as it passes its probes, even if systemd is still
+//!    starting it.
 
 use std::time::Duration;
 
@@ -35,14 +35,11 @@ pub enum Reported {
 
 impl Reported {
     /// Returns false if the probes must not run. A probe would start a service that has a socket unit.
-    ///
-    /// Probes slow a start down, so they run during one only if the unit `is_awaited` by a critical unit.
-    pub fn allows_probes(&self, is_awaited: bool) -> bool {
-        match self {
-            Self::Seen(Seen::NotRunning) | Self::Dead(_) | Self::InTransition(_) => false,
-            Self::Launched(_) => is_awaited,
-            Self::Seen(_) | Self::StoppedByStatus(_) => true,
-        }
+    pub fn allows_probes(&self) -> bool {
+        !matches!(
+            self,
+            Self::Seen(Seen::NotRunning) | Self::Dead(_) | Self::InTransition(_)
+        )
     }
 }
 
@@ -131,13 +128,14 @@ impl Observation {
         !self.probes.is_empty() && self.failures().next().is_none()
     }
 
-    /// Applies rules 1 to 3. A failing probe is left out here, because `Probes` decides later whether it counts.
+    /// Applies rules 1 to 3 and 7. A failing probe is left out here, because `Probes` decides later whether it counts.
     fn state(&self) -> Seen {
         let do_all_probes_pass = self.do_all_probes_pass();
         let does_a_probe_tell = do_all_probes_pass || self.failures().any(|failure| !failure.is_inconclusive);
         match &self.reported {
             Reported::Seen(Seen::Unclear(_)) if does_a_probe_tell => Seen::Healthy,
             Reported::Seen(seen) => seen.clone(),
+            Reported::Launched(_) if do_all_probes_pass => Seen::Healthy,
             Reported::Launched(why) | Reported::InTransition(why) => Seen::Unhealthy(why.clone()),
             Reported::StoppedByStatus(why) if do_all_probes_pass => Seen::Unhealthy(why.clone()),
             Reported::StoppedByStatus(_) | Reported::Dead(_) => Seen::NotRunning,
@@ -162,7 +160,6 @@ impl Observation {
             Reported::StoppedByStatus(why) if was_up && check.seen == Seen::NotRunning => Some(why.clone()),
             _ => None,
         };
-        check.is_ready_early = matches!(self.reported, Reported::Launched(_)) && self.do_all_probes_pass();
         check.is_script_at_work = self.is_script_at_work;
         check.are_calls_unknown = self.call_count().is_none();
         check.has_calls = self.call_count().is_some_and(|count| count > 0);

@@ -261,8 +261,7 @@ impl Runner {
             .query_state(|| self.kind.observe(), Observation::is_up)
             .await;
         self.watch_asterisk().await;
-        let is_awaited = unit.cluster.role_state().awaited.contains(&unit.name);
-        if observation.reported.allows_probes(is_awaited) {
+        if observation.reported.allows_probes() {
             self.probe(&mut observation).await;
         }
         // An end during the probes explains their failure.
