@@ -105,7 +105,7 @@ struct Episode {
     again_at: Option<BootMs>,
     /// The stop interrupted a start.
     start_interrupted: bool,
-    /// This start follows a crash that has already used one restart of the budget.
+    /// This start follows a crash that has already used one restart of the budget, or an exit that needs none.
     is_restart_counted: bool,
     /// Until this time, a unit that has crashed with no restart left stays failed, even if it runs again.
     fails_until: Option<BootMs>,

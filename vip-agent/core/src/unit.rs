@@ -113,7 +113,7 @@ pub enum ProbeCause {
     /// The unit has not passed the probe, and neither of the other causes applies.
     #[default]
     Unit,
-    /// The unit has answered a SIP probe with 503.
+    /// The unit has answered a SIP probe with 503, or a probe's command has exited with 75.
     Busy,
     /// The kernel has refused the probe, for this reason.
     Kernel(String),

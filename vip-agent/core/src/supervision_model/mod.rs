@@ -18,13 +18,14 @@ use crate::world::probe;
 
 const DATABASE: usize = 0;
 const PBX: usize = 1;
-const SEEDS: std::ops::Range<u64> = 0..160;
+const SEEDS: std::ops::Range<u64> = 0..180;
 const PROGRAMS_ERROR: &str = "cannot read pbx.conf";
 
 type Verdict = Result<(), String>;
 type Story = fn(&mut Random) -> Verdict;
 
-const STORIES: [Story; 8] = [
+const STORIES: [Story; 9] = [
+    an_orderly_exit_moves_nothing,
     orderly_restarts_are_no_faults,
     every_crash_counts,
     a_crash_during_maintenance_is_only_an_event,
@@ -131,6 +132,19 @@ fn orderly_restarts_are_no_faults(random: &mut Random) -> Verdict {
         require(node.is_healthy(), "the PBX did not come back")?;
     }
     require(node.is_untouched(), "an orderly restart was taken for a crash")
+}
+
+fn an_orderly_exit_moves_nothing(random: &mut Random) -> Verdict {
+    let restart = any_restart(random);
+    let latency = any_latency(random);
+    let mut node = node(random, 0, restart, latency);
+    start(&mut node, random)?;
+    for _ in 0..3 {
+        node.services[PBX].exit();
+        node.run(70_000);
+        require(node.is_healthy(), "the PBX did not come back")?;
+    }
+    require(node.is_untouched(), "an orderly exit was taken for a crash")
 }
 
 fn every_crash_counts(random: &mut Random) -> Verdict {

@@ -2,7 +2,8 @@
 //!
 //! The *budget* is the number of restarts that a unit is allowed within its restart window.
 //!
-//! 1. Every crash is reported as an event. An exit without an error is not, unless it happens during a start.
+//! 1. Every crash is reported as an event. An exit without an error is not, unless it happens during a start. After the
+//!    grace period, the start that follows such an exit is free.
 //! 2. The start that follows a crash or an exit has the timeout and the grace period of any other start.
 //! 3. Each crash uses one restart of the budget, except during maintenance. If nothing else restarts the unit, the
 //!    agent does, which uses no second one. All crashes while a dependency is down, and in the grace period after that,
@@ -76,10 +77,12 @@ impl UnitTracker {
         if self.state == State::Stopped {
             return false;
         }
+        let is_settled = self.state == State::Healthy && now.boot.since(self.since.boot) >= self.policy.health_grace;
         if !Mutation::NoGraceAfterCrash.is_on() {
             self.probes.forget();
             self.begin_episode(now, State::Starting);
         }
+        self.episode.is_restart_counted = is_settled && failures == 0;
         self.detail.clone_from(&ends.why);
         self.episode.last_error = Some(ends.why.clone());
         if failures > 0 {

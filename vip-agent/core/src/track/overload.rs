@@ -1,10 +1,10 @@
 //! Keeps a PBX that is only overloaded from being restarted, which would end its calls. Failing probes only raise an
 //! alarm in these cases:
 //!
-//! 1. while the unit answers SIP probes with 503 and reports calls;
+//! 1. while the unit is busy, as when it answers SIP probes with 503, and reports calls;
 //! 2. while the kernel refuses the probes, if the unit has come up or reports calls;
 //! 3. for up to `health_overload` while the unit reports calls, whatever the failure is;
-//! 4. for up to `REFUSAL_PATIENCE` while the unit answers 503, if it has come up and its calls cannot be counted.
+//! 4. for up to `REFUSAL_PATIENCE` while the unit is busy, if it has come up and its calls cannot be counted.
 
 use std::time::Duration;
 

@@ -226,7 +226,7 @@ impl UnitTracker {
         let now = step.now.boot;
         let name = &self.policy.name;
         if self.episode.is_restart_counted && (self.has_ended() || self.episode.start_error.is_some()) {
-            // Nothing else has restarted the unit after its crash, which has already been charged to the budget.
+            // Nothing else has restarted the unit after its end, for which the budget has been settled.
             self.begin_restart(why, step);
         } else if remedy == Remedy::Nothing {
             // The failing probe is probably wrong.

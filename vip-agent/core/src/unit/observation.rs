@@ -4,7 +4,8 @@
 //! 2. If the unit's state cannot be determined, the probes decide, unless they cannot tell either.
 //! 3. A `status` command may fail for reasons of its own. While all probes pass, that counts as one failed check, and
 //!    not as a unit that has died.
-//! 4. A PBX that answers 503 may be too slow to count its calls, so its last count still applies.
+//! 4. A busy PBX may be too slow to count its calls, or refuse to, so its last count still applies. After a refusal, a
+//!    last count of zero proves nothing, because a call may have begun since.
 //! 5. A `status` command may lag behind a start, so it proves a death only if it has reported the unit up since.
 //! 6. A start that somebody else has requested is left alone for the start timeout, and for at least 90 seconds.
 //! 7. A service whose program has been launched is healthy as soon as it passes its probes, even if systemd is still
@@ -54,12 +55,16 @@ pub struct ProbeFailure {
 /// The answer of the unit's `calls_command`, which is asked only if a probe fails or is slow.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Calls {
-    /// The command was not asked, is missing or has failed.
+    /// The command was not asked, or is missing.
     #[default]
     Unknown,
     Counted(u32),
     /// The command has not ended in time. `last` is its previous answer since the unit's start.
     TooSlow {
+        last: Option<u32>,
+    },
+    /// The command has failed, or has printed no number.
+    Failed {
         last: Option<u32>,
     },
 }
@@ -148,7 +153,8 @@ impl Observation {
         match self.calls {
             Calls::Counted(count) => Some(count),
             Calls::TooSlow { last } if is_busy => last,
-            Calls::TooSlow { .. } | Calls::Unknown => None,
+            Calls::Failed { last } if is_busy => last.filter(|count| *count > 0),
+            Calls::TooSlow { .. } | Calls::Failed { .. } | Calls::Unknown => None,
         }
     }
 
@@ -239,6 +245,8 @@ mod tests {
             (ProbeCause::Busy, Calls::TooSlow { last: Some(7) }, true),
             (ProbeCause::Busy, Calls::TooSlow { last: Some(0) }, false),
             (ProbeCause::Busy, Calls::Counted(0), false),
+            (ProbeCause::Busy, Calls::Failed { last: Some(7) }, true),
+            (ProbeCause::Unit, Calls::Failed { last: Some(7) }, false),
         ] {
             let observation = Observation {
                 probes: vec![failure(cause, false)],

@@ -4,6 +4,9 @@ use vip_agent_core::ProbeCause;
 
 use crate::error::Error;
 
+/// The exit code of sysexits.h with which a probe's command reports that the PBX works, but takes no new calls.
+const EX_TEMPFAIL: i32 = 75;
+
 /// Returns why this machine could not make a check. A full conntrack table drops a new TCP connection without an error,
 /// so it explains a timeout too. A refused connection, a status code and an exit code are answers.
 pub(crate) fn explain_shortage(error: &Error) -> Option<String> {
@@ -23,7 +26,14 @@ fn explain_shortage_with(error: &Error, full_table: Option<u64>) -> Option<Strin
 /// Classifies the failure of a probe of this node's own PBX. No restart helps if the firewall forbids sending it.
 pub(crate) fn cause_of(error: &Error) -> ProbeCause {
     match (error, explain_shortage(error)) {
-        (Error::Busy { .. }, _) => ProbeCause::Busy,
+        (
+            Error::Busy { .. }
+            | Error::CommandFailed {
+                code: Some(EX_TEMPFAIL),
+                ..
+            },
+            _,
+        ) => ProbeCause::Busy,
         (_, Some(why)) => ProbeCause::Kernel(why),
         (Error::Io { .. }, _) if error.errno() == Some(libc::EPERM) => ProbeCause::Kernel(error.sentence()),
         _ => ProbeCause::Unit,

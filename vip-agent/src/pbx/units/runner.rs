@@ -36,7 +36,7 @@ pub(crate) struct Runner {
     asterisk: AsteriskWatch,
     /// True once it is known whether an earlier agent has left the unit frozen.
     is_adopted: AtomicBool,
-    /// The answer of the last `calls_command` that has ended in time since the start.
+    /// The last count that `calls_command` has given since the start.
     last_call_count: Mutex<Option<u32>>,
     /// When the program was started or has restarted, if it has not answered its probes since.
     booting_since: Mutex<Option<Instant>>,
@@ -151,8 +151,7 @@ impl Runner {
 
     async fn start(&self) -> Result<()> {
         info!(unit = self.unit.name, "starting");
-        *self.last_call_count.lock() = None;
-        *self.booting_since.lock() = Some(Instant::now());
+        self.note_boot();
         let result = self.prepare_and_start().await;
         self.unit.ownership.set_start_failed(result.is_err());
         result
@@ -290,8 +289,14 @@ impl Runner {
         let before = ends.clone();
         self.asterisk.record_ends(scope, &mut ends).await;
         if *ends != before {
-            *self.booting_since.lock() = Some(Instant::now());
+            self.note_boot();
         }
+    }
+
+    /// Notes that the unit's program begins anew, and so has no calls.
+    fn note_boot(&self) {
+        *self.last_call_count.lock() = None;
+        *self.booting_since.lock() = Some(Instant::now());
     }
 
     /// Adds the results of the probes, and the number of calls if a probe fails or is slow.
@@ -328,12 +333,12 @@ impl Runner {
         if !self.counts_calls() {
             return Calls::Unknown;
         }
-        match self.count_calls().await {
+        let counted = self.count_calls().await;
+        let last = *self.last_call_count.lock();
+        match counted {
             Ok(count) => Calls::Counted(count),
-            Err(failure) if failure.is_too_slow => Calls::TooSlow {
-                last: *self.last_call_count.lock(),
-            },
-            Err(_) => Calls::Unknown,
+            Err(failure) if failure.is_too_slow => Calls::TooSlow { last },
+            Err(_) => Calls::Failed { last },
         }
     }
 
@@ -368,8 +373,8 @@ impl Runner {
             Err(Error::CommandFailed { code: Some(code), .. }) => Err(format!("exited with {code}")),
             Err(_) => Err("could not be run".to_owned()),
         };
-        if !is_too_slow {
-            *self.last_call_count.lock() = count.as_ref().ok().copied();
+        if let Ok(count) = count {
+            *self.last_call_count.lock() = Some(count);
         }
         count.map_err(|what| CountFailure {
             why: format!("the calls_command of unit {} {what}", self.unit.name),

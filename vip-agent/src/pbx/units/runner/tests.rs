@@ -173,6 +173,27 @@ async fn the_last_count_stands_while_a_busy_pbx_is_too_slow_to_count_its_calls()
 }
 
 #[tokio::test]
+async fn the_last_count_stands_while_a_pbx_that_finishes_its_calls_refuses_to_count_them() {
+    let shell = |script: &str| ["/bin/sh", "-c", script].map(str::to_owned).to_vec();
+    let runner = runner(&[YES], None);
+    for (count, has_calls, is_unknown) in [
+        ("echo 7", true, false),
+        ("exit 1", true, false),
+        ("exit 1", true, false),
+        ("echo 0", false, false),
+        ("exit 1", false, true),
+    ] {
+        runner.reconfigure(&Unit {
+            probes: vec![Health::Command(shell("exit 75")).into()],
+            calls_command: shell(count),
+            ..Unit::clone(&runner.unit.settings.get())
+        });
+        let check = runner.verdict(Verb::Check).await;
+        assert_eq!((check.has_calls, check.are_calls_unknown), (has_calls, is_unknown));
+    }
+}
+
+#[tokio::test]
 async fn calls_are_not_counted_between_a_start_and_the_first_answer_to_a_probe() {
     let runner = runner(&[YES], Some(NO));
     let mut unit = Unit::clone(&runner.unit.settings.get());
