@@ -193,6 +193,25 @@ fn a_stop_and_a_start_count_before_any_check_has_seen_them() {
 }
 
 #[test]
+fn only_the_loss_of_the_active_node_ends_a_stop_and_only_a_young_one() {
+    for (age_ms, follows_loss, runs) in [(5000, true, true), (5000, false, false), (70_000, true, false)] {
+        let mut world = World::new(1).activated();
+        world.intervene(0, false, Some(Intervention::Stop(1)));
+        world.serve(age_ms);
+        let mut next = World::new(1);
+        next.pass(world.now - next.now);
+        next.follows_loss = follows_loss;
+        let mut next = world.successor(next);
+        next.serve(1000);
+        assert_eq!((next.running[0], next.records["stopped/u0"].is_empty()), (runs, runs));
+
+        // A stop in the new role is not affected.
+        next.intervene(0, false, Some(Intervention::Stop(2)));
+        assert_eq!(next.serve(5000), []);
+    }
+}
+
+#[test]
 fn a_stop_of_what_has_failed_ends_its_retries() {
     let mut world = World::new(1).activated();
     (world.running[0], world.refuses[0]) = (false, true);

@@ -10,6 +10,8 @@
 //! 3. A stop in force only prevents starts. It never stops anything, so an outdated record does no harm to a running
 //!    PBX.
 //! 4. No part of a unit is started while an upgrade of its data is unfinished.
+//! 5. A stop ends if the active node is lost within a minute. It may have been the first half of a restart, whose second
+//!    half is lost with the node. A switchover ends no stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,6 +28,8 @@ use crate::lease::{Facts, Role};
 
 /// The name of the part that is the unit as a whole.
 pub(super) const WHOLE: &str = "";
+/// The minute of rule 5.
+const YOUNG_MS: u64 = 60_000;
 
 /// A stop in force, with the node on which it was made and its time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -185,6 +189,11 @@ impl Interventions {
     /// Ends the stops that were made without a quorum, and returns their parts.
     pub(super) fn end_local(&mut self) -> Vec<String> {
         self.end(|_, stop| stop.is_local)
+    }
+
+    /// Applies rule 5, and returns the parts whose stop has ended.
+    pub(super) fn end_young(&mut self, lost_at: UnixMs) -> Vec<String> {
+        self.end(|_, stop| (lost_at.0.saturating_sub(YOUNG_MS)..lost_at.0).contains(&stop.unix_ms))
     }
 
     /// Returns the path of each part that is kept stopped.

@@ -81,6 +81,8 @@ pub struct Facts {
     pub mount_is_scanned: bool,
     /// Writes fail for lack of space.
     pub is_full: bool,
+    /// The previous active node has not handed this role over.
+    pub follows_loss: bool,
 }
 
 impl Facts {
@@ -119,6 +121,7 @@ impl Facts {
             is_alone: wire.alone,
             mount_is_scanned: wire.mount_is_scanned,
             is_full: wire.is_full,
+            follows_loss: wire.follows_loss,
         }
     }
 

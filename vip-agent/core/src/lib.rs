@@ -703,6 +703,10 @@ impl Core {
                 self.has_stale_units = false;
             }
         }
+        // The records may arrive later than the role, so this is repeated for all facts.
+        if let Some(lost_at) = self.role_history.began_after_loss() {
+            self.pbx.end_young_stops(lost_at);
+        }
         self.is_connection_unbroken = true;
         // Discard an unsent report of an earlier daemon's exit. It could be sent only once the VIP's previous holder
         // has lost the VIP, and the facts of a new daemon do not tell when that is.

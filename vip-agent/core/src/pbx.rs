@@ -422,6 +422,11 @@ impl Pbx {
         self.units.iter_mut().for_each(UnitTracker::end_local_stops);
     }
 
+    /// Applies rule 5 of `interventions`.
+    pub(super) fn end_young_stops(&mut self, lost_at: UnixMs) {
+        self.units.iter_mut().for_each(|unit| unit.end_young_stops(lost_at));
+    }
+
     /// Issues the duties that are due for the unit at this index.
     fn step_unit(&mut self, index: usize, step: &mut Step<'_>) {
         if self.is_reloading() && self.units[index].state == State::Unknown {

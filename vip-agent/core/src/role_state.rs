@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::starts::{Requester, Starts};
 use super::{Core, Goal};
-use crate::clock::Now;
+use crate::clock::{Now, UnixMs};
 use crate::lease::{Facts, Role};
 
 /// What the role and the orders allow, as of one step of the core.
@@ -53,6 +53,7 @@ impl RoleState {
 pub(super) struct RoleHistory {
     epoch: u64,
     began: Option<Now>,
+    follows_loss: bool,
 }
 
 fn has_role(facts: &Facts) -> bool {
@@ -60,11 +61,19 @@ fn has_role(facts: &Facts) -> bool {
 }
 
 impl RoleHistory {
+    /// Returns when the role began, if the previous active node has not handed it over.
+    pub(super) fn began_after_loss(&self) -> Option<UnixMs> {
+        self.began.filter(|_| self.follows_loss).map(|began| began.unix)
+    }
+
     /// Notes the step from the `last` facts to the new ones.
     pub(super) fn hear(&mut self, now: Now, last: Option<&Facts>, facts: &Facts) {
         // In an agent's first facts, only a promotion is a role that has just begun.
         let is_new = last.map_or(facts.role == Role::Promoting, |last| !has_role(last));
         self.began = if is_new { Some(now) } else { self.began }.filter(|_| has_role(facts));
+        if is_new {
+            self.follows_loss = facts.follows_loss;
+        }
         let state = |facts: &Facts| (has_role(facts), facts.orders.stopped);
         if last.map(state) != Some(state(facts)) {
             self.epoch += 1;

@@ -58,6 +58,7 @@ pub(super) struct World {
     pub(super) began_empty: bool,
     pub(super) mount_is_scanned: bool,
     pub(super) is_full: bool,
+    pub(super) follows_loss: bool,
     pub(super) are_calls_unknown: bool,
     pub(super) is_engine_down: bool,
     /// What systemd reports about each unit.
@@ -189,6 +190,7 @@ impl World {
             began_empty: self.began_empty,
             mount_is_scanned: self.mount_is_scanned,
             is_full: self.is_full,
+            follows_loss: self.follows_loss,
             ..Facts::default()
         }
     }

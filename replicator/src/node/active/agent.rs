@@ -110,6 +110,10 @@ impl View {
             boot: self.boot,
             role_epoch: Some(self.role_epoch.number()),
             stalled: self.stalled,
+            follows_loss: self
+                .failover
+                .as_ref()
+                .is_some_and(|failover| failover.given_away.is_none()),
             ..LeaseFacts::default()
         }
     }

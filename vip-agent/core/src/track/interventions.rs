@@ -5,7 +5,7 @@
 
 use super::{Step, UnitTracker};
 use crate::Goal;
-use crate::clock::Now;
+use crate::clock::{Now, UnixMs};
 use crate::interventions::WHOLE;
 use crate::lease::Facts;
 use crate::unit::{Check, Intervention, Seen, State};
@@ -20,6 +20,12 @@ impl UnitTracker {
     /// Ends the stops that were made without a quorum, and lets their parts start.
     pub(crate) fn end_local_stops(&mut self) {
         let ended = self.interventions.end_local();
+        self.start_again(&ended);
+    }
+
+    /// Ends the stops that were made shortly before the active node was lost, and lets their parts start.
+    pub(crate) fn end_young_stops(&mut self, lost_at: UnixMs) {
+        let ended = self.interventions.end_young(lost_at);
         self.start_again(&ended);
     }
 
