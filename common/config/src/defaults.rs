@@ -196,6 +196,7 @@ impl Unit {
             cluster_only: false,
             manual_stop_limit: None,
             health_overload: None,
+            user: None,
         }
     }
 }

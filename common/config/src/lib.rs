@@ -368,6 +368,8 @@ pub struct Unit {
     pub drop_in: String,
     /// The unit does not run before a migration or after `holdfast leave`.
     pub cluster_only: bool,
+    /// See `daemon_user`.
+    pub user: Option<String>,
 }
 
 impl Config {
@@ -400,6 +402,13 @@ impl Unit {
         let mut unit = self.clone();
         unit.binds.retain(|path| !self.links.contains(path));
         unit
+    }
+
+    /// Returns the user whose daemons belong to the unit even if a shell has started them. FreePBX has one by default,
+    /// because its own command starts Asterisk outside its service.
+    pub fn daemon_user(&self) -> Option<&str> {
+        let is_freepbx = matches!(&self.control, UnitControl::Systemd { unit } if unit == "freepbx.service");
+        self.user.as_deref().or(is_freepbx.then_some("asterisk"))
     }
 
     /// Only a change in what is started needs a restart. How a unit is watched and stopped can change while it runs.

@@ -180,4 +180,5 @@ pub(crate) struct Unit {
     pub(crate) check_command: Option<Vec<String>>,
     pub(crate) drop_in: Option<String>,
     pub(crate) cluster_only: Option<bool>,
+    pub(crate) user: Option<String>,
 }

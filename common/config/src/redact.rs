@@ -17,7 +17,7 @@ use crate::atomic_file::with_suffix;
 use crate::text;
 
 /// Keys whose strings are names, addresses or paths.
-const HARMLESS: [&str; 41] = [
+const HARMLESS: [&str; 42] = [
     "node",
     "socket",
     "cluster.name",
@@ -46,6 +46,7 @@ const HARMLESS: [&str; 41] = [
     "alerts.webhook_ca",
     "unit.name",
     "unit.systemd",
+    "unit.user",
     "unit.compose",
     "unit.compose_project",
     "unit.docker_socket",

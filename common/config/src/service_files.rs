@@ -6,8 +6,7 @@
 //!   directory is replicated. It removes those that the configuration does not call for.
 //! * vip-agent keeps `holdfast-permit@.service` up to date if a unit is a systemd service, and
 //!   `holdfast-shutdown@.service` if such a unit restores its calls after a failover.
-//! * `holdfast_cluster::server::services::take_over` writes `freepbx.service.d/holdfast-freepbx.conf` when it takes FreePBX's
-//!   service over.
+//! * A server that was migrated with 0.5.0 or older may have `freepbx.service.d/holdfast-freepbx.conf`.
 //!
 //! `holdfast_cluster::server::services::remove_drop_ins` removes all of them when a server leaves its cluster. The package's
 //! script `deploy/debian/holdfast.postrm` removes them too. It runs when the programs are gone, so it has its own list,
@@ -62,11 +61,6 @@ impl ServiceFile {
     /// Returns the drop-in with the conditions under which a service may start.
     pub fn agent_drop_in(service: &str) -> Self {
         Self::drop_in(service, AGENT_DROP_IN)
-    }
-
-    /// Returns the drop-in that makes Asterisk end with FreePBX's service.
-    pub fn freepbx_drop_in(service: &str) -> Self {
-        Self::drop_in(service, FREEPBX_DROP_IN)
     }
 
     /// Returns the file that defines a template service.

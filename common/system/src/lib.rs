@@ -4,6 +4,7 @@
 pub mod accounts;
 pub mod checksum;
 pub mod clock;
+pub mod daemons;
 pub mod directories;
 pub mod docker;
 pub mod escape;

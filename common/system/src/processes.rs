@@ -8,6 +8,7 @@ use std::{fs, io};
 use procfs::FromRead as _;
 use procfs::process::{Stat, Status};
 use rustix::fs::{AtFlags, CWD, FileType, OFlags, StatxFlags};
+use rustix::process::Pid;
 
 use crate::mounts::{self, Mount};
 use crate::{directories, transient};
@@ -84,6 +85,16 @@ impl Process {
 
     pub fn id(&self) -> String {
         self.0.file_name().unwrap_or_default().display().to_string()
+    }
+
+    pub fn pid(&self) -> Option<Pid> {
+        Pid::from_raw(self.id().parse().ok()?)
+    }
+
+    /// Returns the path of the process's cgroup (v2).
+    pub fn cgroup(&self) -> Option<String> {
+        let all = self.text("cgroup");
+        all.lines().find_map(|line| Some(line.strip_prefix("0::")?.to_owned()))
     }
 
     /// Returns one of the process's files in /proc, or nothing if the process has ended.

@@ -42,6 +42,7 @@ pub(super) fn write(out: &mut Writer, units: &[Unit]) {
         out.optional("health_overload_ms", unit.health_overload.map(millis));
         out.optional("manual_stop_limit_ms", unit.manual_stop_limit.map(millis));
         out.optional("drop_in", Some(unit.drop_in).filter(|text| !text.is_empty()));
+        out.optional("user", unit.user);
         out.flag("restores_calls", unit.restores_calls);
         out.flag("cluster_only", unit.cluster_only);
         out.flag("internal", unit.internal);

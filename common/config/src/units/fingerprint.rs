@@ -21,8 +21,10 @@ fn released_text(unit: &Unit) -> String {
     let more = Vec::from_iter(healths);
     let numbered = unit.probes.iter().enumerate();
     let services = BTreeMap::from_iter(numbered.filter_map(|(at, probe)| Some((at, probe.service.as_ref()?))));
-    format!("{:?}", unit.as_written()).replace(
-        &format!(", probes: {:?}, health_every", unit.probes),
-        &format!(", health: {first:?}, more_health: {more:?}, probe_services: {services:?}, health_every"),
-    )
+    format!("{:?}", unit.as_written())
+        .replace(", user: None }", " }")
+        .replace(
+            &format!(", probes: {:?}, health_every", unit.probes),
+            &format!(", health: {first:?}, more_health: {more:?}, probe_services: {services:?}, health_every"),
+        )
 }

@@ -121,6 +121,7 @@ impl Entry<'_> {
         unit.version_command = self.command("version_command", raw.version_command);
         unit.check_command = self.command("check_command", raw.check_command);
         unit.drop_in = self.drop_in(raw.drop_in, &unit.control);
+        unit.user = self.user(raw.user, &unit.control);
         unit.calls_command = self.command("calls_command", raw.calls_command);
         unit
     }
@@ -170,6 +171,15 @@ impl Entry<'_> {
             (is_valid && matches!(control, UnitControl::Systemd { .. })).then(|| text.to_owned())
         };
         self.string("drop_in", text, what, parse).unwrap_or_default()
+    }
+
+    fn user(&self, name: Option<String>, control: &UnitControl) -> Option<String> {
+        let what = "the name of a user other than root, in a unit that has `systemd`";
+        let parse = |name: &str| {
+            let is_valid = is_identifier(name) && name != "root";
+            (is_valid && matches!(control, UnitControl::Systemd { .. })).then(|| name.to_owned())
+        };
+        self.string("user", name, what, parse)
     }
 
     /// Checks `after`. A unit may name only units above it, so the order can have no cycle.

@@ -7,24 +7,24 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result};
-use holdfast_config::service_files::{self, ServiceFile};
+use anyhow::{Context as _, Result, ensure};
+use holdfast_config::service_files;
 use holdfast_config::{Unit, UnitControl, atomic_file};
-use holdfast_system::escape;
+use holdfast_system::clock::Stopwatch;
+use holdfast_system::processes::Process;
 use holdfast_system::systemctl::{self, properties};
+use holdfast_system::{daemons, escape};
+use rustix::process::{Signal, kill_process};
 
 use crate::server::files::SYSTEMD;
 
-pub const FREEPBX: &str = "freepbx.service";
+const FREEPBX: &str = "freepbx.service";
 /// The service that keeps the PBX's address on a server that has left its cluster.
 pub const ADDRESS: &str = "pbx-address.service";
-const END_ASTERISK: &str = "\
-# Written by Holdfast. An Asterisk that `fwconsole restart` has started outside this service must end with it.
-[Service]
-ExecStartPre=-/usr/bin/pkill -KILL --ns 1 --nslist pid --exact safe_asterisk|asterisk
-ExecStopPost=-/usr/bin/pkill -KILL --ns 1 --nslist pid --exact safe_asterisk|asterisk
-";
+/// How long killed processes may take to end.
+const KILLED_WITHIN: Duration = Duration::from_secs(10);
 
 pub fn exists(unit: &str) -> bool {
     properties(unit, "LoadState").is_ok_and(|state| state == ["loaded"])
@@ -111,10 +111,48 @@ pub fn take_over(units: &[Unit]) -> Result<()> {
     disable(of(units).rev())?;
     if of(units).any(|service| service == FREEPBX) {
         disable(["asterisk.service"])?;
-        let file = ServiceFile::freepbx_drop_in(FREEPBX);
-        file.write(END_ASTERISK)
-            .with_context(|| format!("writing {}", escape::path(file.path())))?;
-        reload()?;
+    }
+    end_remains(units)
+}
+
+/// Returns the processes in the cgroup of a service, whatever its state is.
+pub fn processes(service: &str) -> Result<Vec<Process>> {
+    let Some(cgroup) = properties(service, "ControlGroup")?.pop() else {
+        return Ok(Vec::new());
+    };
+    let is_member = |process: &Process| process.cgroup().is_some_and(|own| Path::new(&own).starts_with(&cgroup));
+    Ok(Process::all().filter(is_member).collect())
+}
+
+/// Ends what still runs of the units after systemd has stopped their services: the processes that a script has not
+/// waited for, and the daemons of the units' users.
+pub fn end_remains(units: &[Unit]) -> Result<()> {
+    for unit in units.iter().rev() {
+        let UnitControl::Systemd { unit: service } = &unit.control else {
+            continue;
+        };
+        let began = Stopwatch::start();
+        let mut signalled = Vec::new();
+        loop {
+            let mut remains = Vec::from_iter(processes(service)?.iter().filter_map(Process::pid));
+            remains.extend(unit.daemon_user().map(daemons::of_user).unwrap_or_default());
+            let Some(first) = remains.first() else { break };
+            ensure!(
+                began.elapsed() < unit.stop_timeout + KILLED_WITHIN,
+                "process {first} of unit {} still runs although it was killed",
+                unit.name
+            );
+            // A signal fails if its process has ended meanwhile.
+            for process in remains {
+                if began.elapsed() >= unit.stop_timeout {
+                    let _ = kill_process(process, Signal::KILL);
+                } else if !signalled.contains(&process) {
+                    let _ = kill_process(process, Signal::TERM);
+                    signalled.push(process);
+                }
+            }
+            std::thread::park_timeout(Duration::from_millis(50));
+        }
     }
     Ok(())
 }

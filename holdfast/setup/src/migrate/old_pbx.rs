@@ -10,22 +10,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_cluster::server::services::{self, FREEPBX, with_triggers};
+use holdfast_cluster::server::services::{self, with_triggers};
 use holdfast_cluster::server::{ANSWER_WITHIN, output, run, words_of};
 use holdfast_config::{Compose, Unit, UnitControl};
 use holdfast_health::status::words;
 use holdfast_proto::setup::Image;
 use holdfast_system::program::Output;
 use holdfast_system::systemctl::{self, properties};
-use holdfast_system::{Limit, Program, docker, escape};
+use holdfast_system::{Limit, Program, daemons, docker, escape};
 use serde::{Deserialize, Serialize};
 
 use super::users::{self, User};
 use crate::server::comparison::{describe_image, with_engine};
-
-/// The names of the programs that run outside FreePBX's service after `fwconsole restart`. Stopping that service still
-/// stops them.
-const STARTED_BY_FWCONSOLE: [&str; 4] = ["asterisk", "safe_asterisk", "node", "PM2"];
 
 /// The time limit for a stop or a start in a record of release 0.3.0, which stores none.
 const CONTROL_WITHIN: Duration = Duration::from_secs(30 * 60);
@@ -147,6 +143,8 @@ pub(crate) struct OldPbx {
     is_custom: bool,
     /// The systemd units that stop with the PBX.
     services: Vec<String>,
+    /// The users whose daemons stop with the PBX.
+    daemon_users: Vec<String>,
     /// Those of `services` that ran, which an undo starts.
     active: Vec<String>,
     /// Those of the PBX's own services and triggers that were enabled, which an undo enables again.
@@ -208,9 +206,10 @@ impl OldPbx {
         let mut own = Vec::new();
         for unit in units {
             match &unit.control {
-                UnitControl::Systemd { unit } => {
-                    self.add_service(unit)?;
-                    own.extend(properties(unit, "Id,ConsistsOf")?);
+                UnitControl::Systemd { unit: service } => {
+                    self.add_service(service)?;
+                    own.extend(properties(service, "Id,ConsistsOf")?);
+                    self.add_daemons(service, unit.daemon_user())?;
                 }
                 UnitControl::Compose(compose) => self.add_project(unit, compose)?,
                 _ => {}
@@ -309,6 +308,18 @@ impl OldPbx {
         Ok(())
     }
 
+    /// Adds the daemons of a service's user. The service counts as running if a shell has started them instead.
+    fn add_daemons(&mut self, service: &str, user: Option<&str>) -> Result<()> {
+        let Some(user) = user else { return Ok(()) };
+        self.daemon_users.push(user.to_owned());
+        for name in properties(service, "Id")? {
+            if !self.active.contains(&name) && !daemons::of_user(user).is_empty() {
+                self.active.push(name);
+            }
+        }
+        Ok(())
+    }
+
     /// Adds a Compose project with its containers and images. For a critical unit, it fails if an image's tag has moved
     /// since the container was started.
     fn add_project(&mut self, unit: &Unit, compose: &Compose) -> Result<()> {
@@ -343,14 +354,15 @@ impl OldPbx {
         Ok(())
     }
 
-    /// Returns true if this process belongs to one of the PBX's containers or services.
+    /// Returns true if this process belongs to one of the PBX's containers, services or daemons.
     pub(super) fn includes(&self, user: &User) -> bool {
         match user.groups.container() {
             Some(id) => self.containers.iter().any(|own| id.starts_with(own)),
-            None => self.services.iter().any(|service| {
-                user.groups.contains(service)
-                    || (service == FREEPBX && STARTED_BY_FWCONSOLE.iter().any(|name| user.program.starts_with(name)))
-            }),
+            None => {
+                let mut daemons = self.daemon_users.iter().flat_map(|name| daemons::of_user(name));
+                self.services.iter().any(|service| user.groups.contains(service))
+                    || daemons.any(|process| Some(process) == user.process.pid())
+            }
         }
     }
 
@@ -447,7 +459,16 @@ impl OldPbx {
         Ok(())
     }
 
-    pub(crate) fn stop(&mut self) -> Result<()> {
+    /// Stops the PBX, and waits for the end of its processes. The operator's command answers for that itself.
+    pub(crate) fn stop_and_wait(&mut self, units: &[Unit]) -> Result<()> {
+        self.stop()?;
+        if !self.is_custom {
+            services::end_remains(units)?;
+        }
+        Ok(())
+    }
+
+    fn stop(&mut self) -> Result<()> {
         let stopped = self.stop.iter().try_for_each(|words| self.control(words));
         let stopped = stopped.context("stopping the PBX");
         // The operator's command may fail when it is repeated and finds nothing left to stop. Its error is then

@@ -15,7 +15,10 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
         sh(server, include_str!("freepbx.sh"));
     }
     let [setup, migrate] = blocks("asterisk", "Set up");
-    sh(n1, &format!("ip address add {VIP}/24 dev eth0; fwconsole restart"));
+    sh(
+        n1,
+        &format!("ip address add {VIP}/24 dev eth0; pkill --full '^pm2'; sleep 1; fwconsole restart"),
+    );
     let advice = set_up(&machines, &format!("{setup} --log-mib 256"), "10.0.0.131\n");
     assert!(advice.contains("fwconsole firewall trust 10.0.0.133"));
     let password = || sh(n2, "cat /etc/freepbx.conf");
@@ -45,16 +48,15 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     );
     wait_output(n1, "cat /var/lib/asterisk/holdfast.crontab", "/var/tmp/job");
 
-    // A kill of the service may hit its `ExecStopPost=`, so fencing must work without it.
-    sh(
-        n1,
-        "sed --in-place /^ExecStopPost/d /etc/systemd/system/freepbx.service.d/holdfast-freepbx.conf; systemctl daemon-reload",
-    );
     machines.set_link("n1", false).unwrap();
     wait_output(n3, PAGE, "installed");
     wait_phone(&machines);
     machines.set_link("n1", true).unwrap();
-    wait_output(n1, "pidof asterisk || echo ended", "ended");
+    wait_output(
+        n1,
+        "pidof asterisk safe_asterisk || pgrep --full '^pm2' || echo ended",
+        "ended",
+    );
     sh(n1, "rm --force /var/tmp/job");
     sh(n2, "rm --force /var/tmp/job; grep -e --skipchown /root/fwconsole");
     wait_output(

@@ -38,6 +38,10 @@ if [ "$1" != stop ] && ! pidof asterisk; then
     safe_asterisk -U asterisk -G asterisk >/dev/null 2>&1
     until asterisk -rx 'core waitfullybooted'; do sleep 1; done
 fi
+# The process manager stays where it was first started, and no command of FreePBX ends it.
+if [ "$1" != stop ] && ! pgrep --full '^pm2'; then
+    setsid --fork setpriv --reuid asterisk bash -c 'exec -a pm2 sleep infinity' >>/var/log/asterisk/pm2.log 2>&1 </dev/null
+fi
 END
 chmod +x /var/lib/asterisk/bin/fwconsole
 # These machines have no virtual terminal.

@@ -16,6 +16,7 @@ mod outage;
 mod ownership;
 mod pacemaker;
 mod portsip;
+mod processes;
 mod profiles;
 mod quick_start;
 mod starts;

@@ -8,7 +8,6 @@
 //! 3. `core restart` executes the program again in the same process. That counts as a graceful exit and a new start.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +21,6 @@ use super::cgroup;
 
 /// Reading /proc may hang. After this time the unit's check goes on without the scan, and a later check finds the end.
 const SEARCH_WITHIN: Duration = Duration::from_millis(500);
-
-/// Where a unit's Asterisk may run.
-pub(super) enum Scope {
-    Cgroup(PathBuf),
-    /// Anywhere in this machine's PID namespace.
-    Machine,
-}
 
 /// An Asterisk, or the `sleep` of a `safe_asterisk`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,13 +85,14 @@ impl Watch {
 pub(super) struct AsteriskWatch(Arc<Mutex<Watch>>);
 
 impl AsteriskWatch {
-    /// Scans the processes, and adds a crash or a restart since the last call to `ends`.
-    pub(super) async fn record_ends(&self, scope: Scope, ends: &mut Ends) {
+    /// Scans the processes in these cgroups, and adds a crash or a restart since the last call to `ends`.
+    pub(super) async fn record_ends(&self, cgroups: Vec<PathBuf>, ends: &mut Ends) {
         let watch = self.0.clone();
         let search = spawn_blocking(move || {
             // At most one thread waits for a process that is stuck.
             if let Some(mut watch) = watch.try_lock() {
-                watch.compare(&search(&scope));
+                let processes = cgroups.iter().flat_map(|path| cgroup::processes_below(path));
+                watch.compare(&Vec::from_iter(processes.filter_map(examine)));
             }
         });
         let _ = tokio::time::timeout(SEARCH_WITHIN, search).await;
@@ -120,25 +113,6 @@ impl AsteriskWatch {
     }
 }
 
-/// Returns each Asterisk of this machine. One that `fwconsole restart` has started runs outside FreePBX's service.
-pub(super) fn find_all() -> Vec<Process> {
-    let found = search(&Scope::Machine).into_iter();
-    found
-        .filter(|found| !found.is_pause)
-        .map(|found| found.process)
-        .collect()
-}
-
-fn search(scope: &Scope) -> Vec<Found> {
-    match scope {
-        Scope::Cgroup(directory) => cgroup::processes_below(directory)
-            .into_iter()
-            .filter_map(examine)
-            .collect(),
-        Scope::Machine => Process::all().filter_map(examine).collect(),
-    }
-}
-
 /// Returns `None` unless the process is a main process of Asterisk, or the `sleep` of a `safe_asterisk`.
 fn examine(process: Process) -> Option<Found> {
     let is_pause = match process.program().as_str() {
@@ -156,18 +130,13 @@ fn examine(process: Process) -> Option<Found> {
         _ => None,
     };
     // The stack's address is not final while a process exits, or is in the middle of executing a program.
-    (stat.startcode != 0 && stat.startstack != 0 && is_in_own_namespace(&process)).then_some(Found {
+    (stat.startcode != 0 && stat.startstack != 0).then_some(Found {
         process,
         script,
         is_pause,
         started_at: stat.starttime,
         stack: stat.startstack,
     })
-}
-
-/// A container on the same machine may run an Asterisk of its own.
-fn is_in_own_namespace(process: &Process) -> bool {
-    fs::read_link(process.0.join("ns/pid")).ok() == fs::read_link("/proc/self/ns/pid").ok()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use holdfast_system::processes::Process;
@@ -67,6 +67,17 @@ impl Cgroup {
         Ok(())
     }
 
+    /// Moves a running process into the cgroup.
+    #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
+    pub(super) fn adopt(&self, process: Pid) -> io::Result<()> {
+        let directory = self.directory.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        // An empty cgroup may still be frozen; see `attach`.
+        if !self.populated() {
+            super::freezer::thaw(directory).map_err(io::Error::other)?;
+        }
+        fs::write(directory.join("cgroup.procs"), process.to_string())
+    }
+
     /// Remembers the session of a start command. The command leads its own session, so its process id is the session's.
     pub(super) fn remember_session(&self, process: Option<u32>) {
         let session = process.and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
@@ -120,6 +131,9 @@ impl Cgroup {
     /// will be used again.
     fn members_by_session(&self) -> Vec<Pid> {
         let mut sessions = self.sessions.lock();
+        if sessions.is_empty() {
+            return Vec::new();
+        }
         let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
         let mut members: Vec<(Pid, Pid)> = processes.filter_map(|entry| with_session(&entry.file_name())).collect();
         members.retain(|(_, session)| sessions.contains(session));

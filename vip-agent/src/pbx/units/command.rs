@@ -18,7 +18,6 @@ use holdfast_health::catalog::Problem;
 use tracing::info;
 use vip_agent_core::{Observation, Reported, Seen, Verb};
 
-use super::asterisk::Scope;
 use super::kind::{self, Shared, UnitKind};
 use super::sandbox::Sandbox;
 use super::setting::Setting;
@@ -213,8 +212,8 @@ impl UnitKind for Command {
         }
     }
 
-    fn asterisk_scope(&self) -> Option<Scope> {
-        self.sandbox.cgroup.directory().map(Scope::Cgroup)
+    fn known_cgroups(&self) -> Vec<PathBuf> {
+        self.sandbox.cgroup.directory().into_iter().collect()
     }
 
     /// Returns `None` if there is a `kill` command, because that shows that a part of the unit runs outside its cgroup.

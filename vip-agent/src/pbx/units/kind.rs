@@ -13,7 +13,6 @@ use holdfast_health::status::parity::OpenFiles;
 use rustix::process::{Resource, getrlimit};
 use vip_agent_core::{Ends, Event, Intervention, Observation, Seen, Verb};
 
-use super::asterisk::Scope;
 use super::command::Command;
 use super::compose::Compose;
 use super::freezer::Freezer;
@@ -74,9 +73,9 @@ pub(super) trait UnitKind: Send + Sync {
         false
     }
 
-    /// Returns where an Asterisk of this unit would run. This asks neither systemd nor Docker.
-    fn asterisk_scope(&self) -> Option<Scope> {
-        None
+    /// Returns the cgroups in which an Asterisk of this unit would run. This asks neither systemd nor Docker.
+    fn known_cgroups(&self) -> Vec<PathBuf> {
+        Vec::new()
     }
 
     /// Notes that the unit is up and passes its probes.
@@ -120,7 +119,9 @@ pub(super) trait UnitKind: Send + Sync {
 pub(super) fn of(unit: &Unit, shared: &Arc<Shared>, context: &UnitContext) -> Box<dyn UnitKind> {
     let environment = shared.environment.clone();
     match &unit.control {
-        UnitControl::Systemd { unit: service } => Box::new(Service::new(service, shared.clone())),
+        UnitControl::Systemd { unit: service } => {
+            Box::new(Service::new(service, shared.clone(), context.sandbox(&unit.name)))
+        }
         UnitControl::Command { .. } => Box::new(Command::new(unit, shared.clone(), context.sandbox(&unit.name))),
         UnitControl::Compose(compose) => Box::new(Compose::new(unit, compose, environment, context)),
         UnitControl::Ocf(ocf) => Box::new(Ocf::new(unit, ocf, environment, context)),

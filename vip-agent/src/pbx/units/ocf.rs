@@ -10,7 +10,6 @@ use holdfast_config::Unit;
 use tokio::sync::Mutex;
 use vip_agent_core::{Observation, Reported, Seen};
 
-use super::asterisk::Scope;
 use super::kind::UnitKind;
 use super::sandbox::Sandbox;
 use super::setting::Setting;
@@ -184,8 +183,8 @@ impl UnitKind for Ocf {
         }
     }
 
-    fn asterisk_scope(&self) -> Option<Scope> {
-        self.sandbox.cgroup.directory().map(Scope::Cgroup)
+    fn known_cgroups(&self) -> Vec<PathBuf> {
+        self.sandbox.cgroup.directory().into_iter().collect()
     }
 
     async fn why_unavailable(&self) -> Option<String> {

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 use vip_agent_core::{Calls, Observation, Outcome, ProbeCause, ProbeFailure, Seen, Verb};
 
-use super::asterisk::{self, AsteriskWatch, Scope};
+use super::asterisk::AsteriskWatch;
 use super::compose::Compose;
 use super::freezer::Freezer;
 use super::kind::{self, Reporter, Shared, UnitKind};
@@ -100,11 +100,9 @@ impl Runner {
     /// Returns the processes that serve calls, or `None` if systemd or Docker does not answer.
     pub(crate) async fn critical_processes(&self) -> Option<Vec<Process>> {
         let cgroups = self.kind.critical_cgroups(&self.unit.settings.get()).await.ok()?;
-        let mut processes = Vec::from_iter(cgroups.iter().flatten().flat_map(|path| cgroup::processes_below(path)));
-        if matches!(self.kind.asterisk_scope(), Some(Scope::Machine)) {
-            processes.extend(tokio::task::spawn_blocking(asterisk::find_all).await.ok()?);
-        }
-        Some(processes)
+        Some(Vec::from_iter(
+            cgroups.iter().flatten().flat_map(|path| cgroup::processes_below(path)),
+        ))
     }
 
     pub(crate) fn is_healthy(&self) -> bool {
@@ -282,12 +280,13 @@ impl Runner {
 
     /// Records the crashes and restarts of an Asterisk in this unit. After either, the unit counts as booting.
     async fn watch_asterisk(&self) {
-        let Some(scope) = self.kind.asterisk_scope() else {
+        let cgroups = self.kind.known_cgroups();
+        if cgroups.is_empty() {
             return;
-        };
+        }
         let mut ends = self.unit.ends.lock().await;
         let before = ends.clone();
-        self.asterisk.record_ends(scope, &mut ends).await;
+        self.asterisk.record_ends(cgroups, &mut ends).await;
         if *ends != before {
             self.note_boot();
         }

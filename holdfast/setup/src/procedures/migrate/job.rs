@@ -166,7 +166,7 @@ impl job::Job for Job {
                 Ok(())
             }
             Action::DisableOldPbx => self.old.disable(&self.future_config(cx)?.units),
-            Action::StopOldPbx => self.old.stop(),
+            Action::StopOldPbx => self.old.stop_and_wait(&self.future_config(cx)?.units),
             Action::StartOldPbx => {
                 // The runner also undoes a migration if it could not see whether the directory has been renamed, so
                 // check again before starting the PBX on it.

@@ -4,9 +4,9 @@
 //! of each service. Together they distinguish a crash from an *intervention*, which is a stop or start that somebody
 //! else has requested. `service` presents all this as a kind of unit.
 
+mod adopted;
 pub(crate) mod certbot;
 mod drop_ins;
-mod freepbx;
 mod journal;
 mod permit;
 mod requester;
@@ -37,6 +37,8 @@ const MANAGER: &str = "/org/freedesktop/systemd1";
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const SIGNAL_AGAIN: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(100);
+/// A switchover waits for each stop.
+const POLL_STOP: Duration = Duration::from_millis(25);
 
 /// The one connection for all units. It is opened when it is first needed, because a machine without systemd has no use
 /// for it. It is opened again after it has ended, because the bus may be restarted while the PBX runs.
@@ -206,16 +208,13 @@ impl Systemd {
         }
     }
 
-    /// Requests a stop. If the service is starting, this also signals it repeatedly until its processes have exited.
+    /// Requests a stop, and waits for the end of that job. If the service is starting, this also signals it repeatedly.
     ///
     /// systemd signals a service only once, and a program that is starting can miss that, as Asterisk does. It would
     /// then take calls until it is killed.
     pub(crate) async fn stop(&self) -> Result<()> {
         let is_starting = self.read().await?.is_launched();
         self.request_stop().await?;
-        if !is_starting {
-            return Ok(());
-        }
         let mut signalled = Instant::now();
         let mut answered = Instant::now();
         loop {
@@ -223,7 +222,7 @@ impl Systemd {
                 Ok(reading) if reading.job.is_none() => return Ok(()),
                 Ok(reading) => {
                     answered = Instant::now();
-                    if reading.detail == "stop-sigterm" && signalled.elapsed() >= SIGNAL_AGAIN {
+                    if is_starting && reading.detail == "stop-sigterm" && signalled.elapsed() >= SIGNAL_AGAIN {
                         signalled = Instant::now();
                         // This fails if the main process has exited.
                         let _ = self.signal_main_process().await;
@@ -234,7 +233,7 @@ impl Systemd {
                 Err(_) if answered.elapsed() < 3 * ANSWER_WITHIN => {}
                 Err(error) => return Err(error),
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_STOP).await;
         }
     }
 
@@ -372,6 +371,7 @@ impl Systemd {
         }
     }
 
+    /// Returns false if systemd shows the unit as down. It may still have processes.
     pub(crate) async fn runs(&self) -> Result<bool> {
         Ok(!self.read().await?.is_down())
     }
@@ -416,20 +416,23 @@ impl Systemd {
     /// Notes the cgroup of a service that is up, unless it is known.
     pub(super) async fn remember_cgroup(&self) {
         if self.known_cgroup.lock().is_none() {
-            let found = self.cgroup().await.unwrap_or_default();
-            *self.known_cgroup.lock() = found;
+            let _ = self.cgroup().await;
         }
     }
 
-    /// Returns the cgroup of a service that has processes. A target, or a service that has exited, runs its work
-    /// elsewhere.
+    /// Returns and notes the cgroup of a service that has processes, whatever its state is. A target, or a service that
+    /// has exited, runs its work elsewhere.
     pub(super) async fn cgroup(&self) -> Result<Option<std::path::PathBuf>> {
         if !self.unit.ends_with(".service") {
             return Ok(None);
         }
         let value = self.property("Service", "ControlGroup").await?;
         let name = String::try_from(value).map_err(|source| self.error("ControlGroup", source))?;
-        Ok(cgroup::directory(&name).filter(|directory| !cgroup::members_below(directory).is_empty()))
+        let found = cgroup::directory(&name).filter(|directory| !cgroup::members_below(directory).is_empty());
+        if found.is_some() {
+            self.known_cgroup.lock().clone_from(&found);
+        }
+        Ok(found)
     }
 
     /// Returns the limit on open files that the service gets at its next start, or `None` if that is not known.

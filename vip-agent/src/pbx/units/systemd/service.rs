@@ -1,4 +1,7 @@
 //! Presents a systemd service as a kind of unit.
+//!
+//! The unit runs while any of its processes does, whatever systemd's state is. A SysV script or `KillMode=process` can
+//! leave processes in the cgroup of a stopped service, and the daemons of the unit's user are in no service.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,26 +9,76 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use holdfast_health::status::parity::OpenFiles;
+use rustix::process::{Signal, kill_process};
+use tokio::time::Instant;
 use tracing::warn;
 use vip_agent_core::{Intervention, Observation, Seen};
 
-use super::{Systemd, freepbx, journal};
+use super::adopted::Adopted;
+use super::{POLL, Systemd, journal};
 use crate::error::{Error, Result};
-use crate::pbx::units::asterisk::Scope;
+use crate::pbx::units::cgroup;
 use crate::pbx::units::kind::{Reporter, Shared, UnitKind};
+use crate::pbx::units::sandbox::Sandbox;
 use crate::pbx::units::version::Phase;
+
+/// How long a start waits for the processes of the service's previous run, before it kills them.
+const PREVIOUS_RUN_ENDS_WITHIN: Duration = Duration::from_secs(5);
 
 pub(in crate::pbx::units) struct Service {
     pub(super) systemd: Systemd,
     pub(super) unit: Arc<Shared>,
+    adopted: Adopted,
 }
 
 impl Service {
-    pub(in crate::pbx::units) fn new(service: &str, unit: Arc<Shared>) -> Self {
+    pub(in crate::pbx::units) fn new(service: &str, unit: Arc<Shared>, sandbox: Arc<Sandbox>) -> Self {
         Self {
             systemd: Systemd::new(service),
             unit,
+            adopted: Adopted::new(sandbox),
         }
+    }
+
+    async fn adopt_daemons(&self) {
+        self.adopted.search(self.unit.settings.get().daemon_user()).await;
+    }
+
+    /// Returns the service's cgroup if that has processes although the service is down.
+    async fn remains(&self) -> Result<Option<PathBuf>> {
+        let cgroup = self.systemd.cgroup().await?;
+        // The state is read last, so that the processes of a new start are not taken for remains.
+        Ok(if self.systemd.runs().await? { None } else { cgroup })
+    }
+
+    /// Sends SIGTERM to the processes that a stop of the service has left running.
+    async fn terminate_remains(&self) -> Result<()> {
+        if !self.systemd.read().await?.stays_down() {
+            return Ok(());
+        }
+        for process in self
+            .remains()
+            .await?
+            .iter()
+            .flat_map(|path| cgroup::members_below(path))
+        {
+            // The process may have ended meanwhile.
+            let _ = kill_process(process, Signal::TERM);
+        }
+        self.adopt_daemons().await;
+        self.adopted.terminate()
+    }
+
+    /// Ends the service's previous run. A script that found its program still running would start nothing.
+    async fn end_previous_run(&self) -> Result<()> {
+        let began = Instant::now();
+        while let Some(cgroup) = self.remains().await? {
+            if began.elapsed() >= PREVIOUS_RUN_ENDS_WITHIN {
+                cgroup::kill_all(&cgroup);
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(())
     }
 
     /// Adds the crashes and exits that systemd has signalled to the unit's totals. The caller must just have caught up
@@ -51,6 +104,11 @@ impl Service {
         loop {
             let request = requests.next().await;
             reporter.intervened(None, request);
+            if matches!(request, Intervention::Stop(_))
+                && let Err(error) = self.terminate_remains().await
+            {
+                warn!(unit = unit.name, "ending its processes failed: {}", error.sentence());
+            }
             let phase = match request {
                 Intervention::Restart => Phase::Starting,
                 _ => Phase::Down,
@@ -77,6 +135,7 @@ impl Service {
 #[async_trait]
 impl UnitKind for Service {
     async fn start(&self) -> Result<()> {
+        self.end_previous_run().await?;
         self.grant_permit()?;
         let ends_before = {
             let ends = self.unit.ends.lock().await;
@@ -97,22 +156,28 @@ impl UnitKind for Service {
 
     /// systemd applies the service's own `TimeoutStopSec=`, and the core kills the service after the unit's timeout.
     async fn stop(&self, _within: Duration) -> Result<()> {
-        self.systemd.stop().await
+        self.systemd.stop().await?;
+        self.terminate_remains().await
     }
 
     async fn kill(&self) -> Result<()> {
-        let (inside, outside) = tokio::join!(
-            self.systemd.kill(),
-            freepbx::kill_asterisk(&self.systemd.unit, &self.unit.environment)
-        );
+        let adopted = async {
+            // The known daemons must not wait for the search.
+            self.adopted.kill()?;
+            self.adopt_daemons().await;
+            self.adopted.kill()
+        };
+        let (inside, outside) = tokio::join!(self.systemd.kill(), adopted);
         inside.and(outside)
     }
 
     async fn runs(&self) -> Result<bool> {
-        self.systemd.runs().await
+        self.adopt_daemons().await;
+        Ok(self.adopted.runs() || self.systemd.runs().await? || self.systemd.cgroup().await?.is_some())
     }
 
     async fn observe(&self) -> Observation {
+        self.adopt_daemons().await;
         let reading = match self.systemd.read().await {
             Ok(reading) => reading,
             Err(error) => return self.without_answer(&error),
@@ -125,7 +190,7 @@ impl UnitKind for Service {
 
     /// The kernel may still show that a service has ended while systemd does not answer.
     fn without_answer(&self, error: &Error) -> Observation {
-        if !self.systemd.has_exited() {
+        if !self.systemd.has_exited() || self.adopted.runs() {
             return Seen::Unclear(error.sentence()).into();
         }
         Observation {
@@ -151,11 +216,9 @@ impl UnitKind for Service {
         self.systemd.is_known_down()
     }
 
-    fn asterisk_scope(&self) -> Option<Scope> {
-        if self.systemd.unit == freepbx::SERVICE {
-            return Some(Scope::Machine);
-        }
-        self.systemd.known_cgroup.lock().clone().map(Scope::Cgroup)
+    fn known_cgroups(&self) -> Vec<PathBuf> {
+        let own = self.systemd.known_cgroup.lock().clone();
+        own.into_iter().chain(self.adopted.cgroup()).collect()
     }
 
     /// Grants the permit (see `permit`). A restart that ignores dependencies does not ask for one, so a service that
@@ -171,7 +234,9 @@ impl UnitKind for Service {
     }
 
     async fn cgroups(&self) -> Result<Option<Vec<PathBuf>>> {
-        Ok(self.systemd.cgroup().await?.map(|cgroup| vec![cgroup]))
+        self.adopt_daemons().await;
+        let all = Vec::from_iter(self.systemd.cgroup().await?.into_iter().chain(self.adopted.cgroup()));
+        Ok((!all.is_empty() && self.adopted.are_all_inside()).then_some(all))
     }
 
     async fn open_files(&self) -> Option<OpenFiles> {
