@@ -193,6 +193,38 @@ impl Cgroups {
     }
 }
 
+/// Returns the processes in a cgroup and in all cgroups below it, because a unit may create cgroups of its own.
+pub fn members_below(directory: &Path) -> Vec<Pid> {
+    let listed = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
+    let mut members: Vec<Pid> = listed
+        .lines()
+        .filter_map(|line| Pid::from_raw(line.parse().ok()?))
+        .collect();
+    let below = fs::read_dir(directory).into_iter().flatten().flatten();
+    for entry in below.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
+        members.extend(members_below(&entry.path()));
+    }
+    members
+}
+
+/// Returns the inodes of the sockets that these processes have open.
+pub fn socket_inodes(processes: &[Process]) -> BTreeSet<u64> {
+    let inode = |link: PathBuf| {
+        let target = fs::read_link(link).ok()?;
+        target
+            .to_str()?
+            .strip_prefix("socket:[")?
+            .strip_suffix(']')?
+            .parse()
+            .ok()
+    };
+    processes
+        .iter()
+        .flat_map(Process::descriptors)
+        .filter_map(inode)
+        .collect()
+}
+
 /// Returns one of the files for each directory that has any, apart from the directories below another one.
 pub fn examples(files: &BTreeSet<PathBuf>) -> Vec<&Path> {
     let mut examples = Vec::from_iter(files.iter().map(PathBuf::as_path));

@@ -1,14 +1,12 @@
 //! Finds the ports on which this machine listens, and which of them belong to the PBX.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::control::Listener;
-use holdfast_system::processes::Process;
+use holdfast_system::processes::socket_inodes;
 use procfs::FromReadSI as _;
 use procfs::net::{UdpNetEntries, UdpState};
 use tokio::task::spawn_blocking;
@@ -98,20 +96,4 @@ fn read_sockets() -> Sockets {
         .map(listener)
         .filter(|(_, listener)| listener.port < FIRST_EPHEMERAL)
         .collect()
-}
-
-/// Returns the inodes of the sockets that these processes have open. Reading the links in `/proc/PID/fd` does not touch
-/// the files, so a mount that hangs does no harm.
-pub(super) fn socket_inodes(processes: &[Process]) -> BTreeSet<u64> {
-    let inode = |link: PathBuf| {
-        let target = fs::read_link(link).ok()?;
-        target
-            .to_str()?
-            .strip_prefix("socket:[")?
-            .strip_suffix(']')?
-            .parse()
-            .ok()
-    };
-    let descriptors = processes.iter().flat_map(Process::descriptors);
-    descriptors.filter_map(inode).collect()
 }

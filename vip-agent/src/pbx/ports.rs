@@ -7,11 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::control::TcpPorts;
-use holdfast_system::processes::Process;
+use holdfast_system::processes::{Process, socket_inodes};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use crate::pbx::listeners::socket_inodes;
 use crate::pbx::units::Runner;
 use crate::sockets::scan::tcp_listeners;
 

@@ -13,10 +13,10 @@ use anyhow::{Context as _, Result, ensure};
 use holdfast_config::service_files;
 use holdfast_config::{Unit, UnitControl, atomic_file};
 use holdfast_system::clock::Stopwatch;
-use holdfast_system::processes::Process;
+use holdfast_system::processes::members_below;
 use holdfast_system::systemctl::{self, properties};
-use holdfast_system::{daemons, escape};
-use rustix::process::{Signal, kill_process};
+use holdfast_system::{daemons, escape, mounts};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::server::files::SYSTEMD;
 
@@ -116,12 +116,10 @@ pub fn take_over(units: &[Unit]) -> Result<()> {
 }
 
 /// Returns the processes in the cgroup of a service, whatever its state is.
-pub fn processes(service: &str) -> Result<Vec<Process>> {
-    let Some(cgroup) = properties(service, "ControlGroup")?.pop() else {
-        return Ok(Vec::new());
-    };
-    let is_member = |process: &Process| process.cgroup().is_some_and(|own| Path::new(&own).starts_with(&cgroup));
-    Ok(Process::all().filter(is_member).collect())
+pub fn processes(service: &str) -> Result<Vec<Pid>> {
+    let name = properties(service, "ControlGroup")?.pop();
+    let directory = name.and_then(|name| Some(mounts::cgroups()?.join(name.strip_prefix('/')?)));
+    Ok(directory.map(|path| members_below(&path)).unwrap_or_default())
 }
 
 /// Ends what still runs of the units after systemd has stopped their services: the processes that a script has not
@@ -134,7 +132,7 @@ pub fn end_remains(units: &[Unit]) -> Result<()> {
         let began = Stopwatch::start();
         let mut signalled = Vec::new();
         loop {
-            let mut remains = Vec::from_iter(processes(service)?.iter().filter_map(Process::pid));
+            let mut remains = processes(service)?;
             remains.extend(unit.daemon_user().map(daemons::of_user).unwrap_or_default());
             let Some(first) = remains.first() else { break };
             ensure!(

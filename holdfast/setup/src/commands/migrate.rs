@@ -29,11 +29,11 @@ use holdfast_system::mounts::{self, Mount};
 
 use self::discovery::{Discovery, Questions};
 use crate::commands::init::{Placeholders, Profile, addresses, parse};
-use crate::migrate::{Data, projects};
+use crate::migrate::{Data, probes, projects};
 use crate::paths::replicated_directories;
 use crate::procedures::migrate::{Migration, NAME, add_directories, convert_links, lists_links};
 use crate::profile::Profile as Definition;
-use crate::{import, timers};
+use crate::{import, timers, unit_check};
 
 /// Take a running PBX into the cluster, on the server where it runs. This interrupts calls once
 ///
@@ -107,18 +107,31 @@ struct Pbx {
     add: bool,
 }
 
-/// Parses a template of `[[unit]]` tables as if they were the only units in this node's configuration.
-fn parse_units(config: &Config, template: &str) -> Result<Vec<Unit>> {
-    // Only the directories and services matter here, so any address will do as the VIP.
+/// Returns this node's configuration, as text and parsed, with a template of `[[unit]]` tables as its only units.
+fn with_only_units(config: &Config, template: &str) -> Result<(String, Config)> {
+    // No caller looks at what `{vip}` becomes, so any address will do.
     let placeholders = Placeholders::new(config.cluster.nodes[config.this].address, &config.mount.path, None)?;
     let bare = holdfast_config::render(&Config {
         units: Vec::new(),
         ..config.clone()
     });
-    let with_units = holdfast_config::parse_without_keys(&config.file, &(bare + &placeholders.fill(template)));
-    Ok(with_units
-        .context("the units would make the configuration invalid")?
-        .units)
+    let text = bare + &placeholders.fill(template);
+    let parsed = holdfast_config::parse_without_keys(&config.file, &text);
+    Ok((text, parsed.context("the units would make the configuration invalid")?))
+}
+
+fn parse_units(config: &Config, template: &str) -> Result<Vec<Unit>> {
+    with_only_units(config, template).map(|(_, parsed)| parsed.units)
+}
+
+/// Returns the `[[unit]]` table of a service that `--service` names.
+fn service_table(name: &str) -> String {
+    let stem = name.trim_end_matches(".service");
+    format!(
+        "[[unit]]\nname = {:?}\nsystemd = {:?}\n",
+        stem.replace('@', "-"),
+        format!("{stem}.service")
+    )
 }
 
 /// Returns the words of a shell command that deletes these directories. For more than four, it is a `find` with a name
@@ -289,19 +302,34 @@ impl Migrate {
 
     /// Returns the template of the `[[unit]]` tables.
     fn units(&self) -> Result<String> {
-        let service = |name: &String| {
-            let stem = name.trim_end_matches(".service");
-            format!(
-                "[[unit]]\nname = {:?}\nsystemd = {:?}\n",
-                stem.replace('@', "-"),
-                format!("{stem}.service")
-            )
-        };
         match (&self.profile, &self.pbx.units) {
             (Some(profile), _) => profile.units(),
             (_, Some(file)) => text::read(file).with_context(|| format!("reading {}", escape::path(file))),
-            _ => Ok(self.pbx.service.iter().map(service).collect()),
+            _ => Ok(self.pbx.service.iter().map(|name| service_table(name)).collect()),
         }
+    }
+
+    /// Returns the tables for `--service`, with the probes that the running services pass.
+    fn probed_services(&self, config: &Config, vip: IpAddr) -> Result<String> {
+        let passes = |line: &str| {
+            let table = format!("{}health_timeout_ms = 1500\n{line}\n", service_table("trial"));
+            let tried = with_only_units(config, &table);
+            tried.is_ok_and(|(text, trial)| unit_check::probe(&trial, &text, &[], &trial.units[0]).is_ok())
+        };
+        let mut tables = String::new();
+        for (name, probe) in self
+            .pbx
+            .service
+            .iter()
+            .zip(probes::derive(&self.pbx.service, vip, &passes)?)
+        {
+            tables += &service_table(name);
+            if let Some(line) = probe {
+                say(&format!("{} gets the probe {line}.", escape::printable(name)))?;
+                tables += &format!("{line}\n");
+            }
+        }
+        Ok(tables)
     }
 
     /// Returns the directories on the command line.
@@ -390,7 +418,10 @@ impl Migrate {
         ensure_session_survives(vip)?;
         let placeholders = Placeholders::new(vip, data.mount(config), self.public_address)?;
 
-        let units = self.units()?;
+        let units = match self.pbx.service.is_empty() {
+            true => self.units()?,
+            false => self.probed_services(config, vip)?,
+        };
         let text = format!("{with_classes}\n{}", placeholders.fill(&units));
         let values = [
             ("mount", "path", &*data.mount(config).to_string_lossy()),

@@ -9,6 +9,7 @@ pub(crate) mod left_behind;
 pub(crate) mod named_files;
 pub(crate) mod old_pbx;
 pub(crate) mod ownership;
+pub(crate) mod probes;
 pub(crate) mod projects;
 pub(crate) mod users;
 

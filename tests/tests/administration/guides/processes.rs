@@ -21,7 +21,7 @@ ExecStart=/bin/sh -c '(trap "" TERM; exec sleep 1001) & exec sleep infinity'
 WantedBy=multi-user.target
 "#;
 
-const START_DAEMON: &str = "setsid --fork setpriv --reuid nobody sleep 1002 </dev/null 2>&1";
+const START_DAEMON: &str = "setsid --fork setpriv --reuid nobody sleep 1002 </dev/null 2>/dev/null";
 
 /// Returns the arguments of the test's `sleep` processes on this machine.
 fn sleepers(machine: &Machine) -> String {
@@ -60,4 +60,24 @@ fn what_a_stop_leaves_and_what_a_shell_starts_ends_with_its_unit() {
     wait_output(n1, "holdfast status || true", "unit-stray");
     wait_output(n1, "pgrep --full '^sleep 1002' || echo ended", "ended");
     assert_eq!(sleepers(n1), "1003");
+}
+
+#[test]
+fn a_service_gets_a_probe_from_its_sockets_and_is_restarted_when_it_hangs() {
+    if skips_without_asterisk() {
+        return;
+    }
+    let machines = Machines::boot_with_asterisk(ADDRESSES, VIP).unwrap();
+    let [n1, ..] = install(&machines);
+    set_up(&machines, &format!("{QUICK_SETUP} --priority n3=0"), "");
+    sh(
+        n1,
+        r"sed --in-place '/^autoload/a noload => chan_sip.so' /etc/asterisk/modules.conf
+        printf '[udp]\ntype=transport\nprotocol=udp\nbind=0.0.0.0:5160\n' >/etc/asterisk/pjsip.conf
+        systemctl restart asterisk; until asterisk -rx 'core waitfullybooted'; do sleep 1; done",
+    );
+    let migrate = format!("holdfast migrate /etc/asterisk /var/lib/asterisk --service asterisk --vip {VIP}/24 --yes");
+    assert!(sh(n1, &migrate).contains(&format!("udp:{VIP}:5160;method=CANCEL")));
+    sh(n1, "pkill -STOP --exact asterisk");
+    wait_output(n1, "holdfast events", "unit asterisk was restarted in place");
 }

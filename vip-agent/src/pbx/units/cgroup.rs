@@ -14,6 +14,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use holdfast_system::processes::Process;
+pub(super) use holdfast_system::processes::members_below;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
@@ -165,20 +166,6 @@ pub(super) fn kill_all(directory: &Path) {
     }
     // An earlier agent may have frozen it.
     let _ = super::freezer::thaw(directory);
-}
-
-/// Returns the processes in a cgroup and in all cgroups below it, because a unit may create cgroups of its own.
-pub(super) fn members_below(directory: &Path) -> Vec<Pid> {
-    let listed = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
-    let mut members: Vec<Pid> = listed
-        .lines()
-        .filter_map(|line| Pid::from_raw(line.parse().ok()?))
-        .collect();
-    let below = fs::read_dir(directory).into_iter().flatten().flatten();
-    for entry in below.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
-        members.extend(members_below(&entry.path()));
-    }
-    members
 }
 
 /// Returns the same as `members_below`, for a caller that may read the processes' files in /proc.
