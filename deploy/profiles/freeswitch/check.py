@@ -1,5 +1,6 @@
 """Prints a line about each thing that would cost the running FreeSWITCH its calls in a failover."""
 
+import html
 import os
 import re
 import sqlite3
@@ -43,6 +44,8 @@ def settings_of(element: Element) -> dict[str, str]:
 def configuration(console: Console, name: str) -> Element:
     """Asks FreeSWITCH, because FusionPBX keeps the SIP profiles in its database."""
     answer = console.ask(f"xml_locate configuration configuration name {name}")
+    # FreeSWITCH escapes nothing from `<!` to the end of a value, such as a gateway's password.
+    answer = re.sub(r'<!.*?(?="(?: [\w:-]+="|/?>))', lambda rest: html.escape(rest[0]), answer)
     return fromstring(answer) if answer.startswith("<") else Element("configuration")
 
 

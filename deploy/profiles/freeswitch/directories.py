@@ -1,13 +1,12 @@
 """Prints FreeSWITCH's directories, and the certificates, scripts, included files and data sources that its settings name."""
 
 import glob
-import html
 import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from switch import DIRECTORIES, Console, directory, loaded_configuration
+from switch import DIRECTORIES, Console, directory, loaded_configuration, unescape
 
 SCRIPT_SUFFIXES = (".js", ".lua", ".php", ".pl", ".py", ".sh")
 # The files that FreeSWITCH looks for in a directory of certificates.
@@ -17,6 +16,8 @@ CERTIFICATES = (
 )
 # A data source goes through ODBC unless it names another driver of FreeSWITCH's.
 ODBC_SOURCE = re.compile(r"odbc://|[^:/]+:(?!//)")
+# These are control characters and bytes that are not UTF-8. `isprintable` would also refuse the spaces of Japanese and Persian.
+UNPRINTABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 
 
 def directories(variables: dict[str, str]) -> Iterator[tuple[str, Path]]:
@@ -29,7 +30,7 @@ def directories(variables: dict[str, str]) -> Iterator[tuple[str, Path]]:
 def tags(text: str) -> Iterator[dict[str, str]]:
     """Returns the attributes of each tag. FreeSWITCH accepts much that an XML parser refuses."""
     for tag in re.findall(r"""<\w(?:"[^"]*"|'[^']*'|[^<>"'])*>""", re.sub(r"(?s)<!--.*?-->", "", text)):
-        yield {key: html.unescape(value) for key, _, value in re.findall(r"""([\w-]+)\s*=\s*(["'])(.*?)\2""", tag)}
+        yield {key: unescape(value) for key, _, value in re.findall(r"""([\w-]+)\s*=\s*(["'])(.*?)\2""", tag)}
 
 
 def is_script_or_certificate(path: str) -> bool:
@@ -46,9 +47,11 @@ def named_files(tag: dict[str, str]) -> Iterator[str]:
         yield from (os.path.join(value, file) for file in CERTIFICATES)
     if name.endswith("dsn") and ODBC_SOURCE.match(value):
         yield "/etc/odbc.ini"
-    # A path is a whole value, or a word in a command.
+    # A path is a whole value, or a word in a command, which has quotes if it contains a space.
     for text in tag.values():
-        yield from filter(is_script_or_certificate, {text, *re.findall(r"""(?<![\w/.])/[^\s=,(){}"'|&<>;:]+""", text)})
+        words = re.findall(r"""(?<![\w/.])/[^\s=,(){}"'|&<>;:]+""", text)
+        quoted = [path for _, path in re.findall(r"""(["'])(/.*?)\1""", text)]
+        yield from filter(is_script_or_certificate, {text, *words, *quoted})
 
 
 def includes(text: str) -> Iterator[str]:
@@ -86,7 +89,7 @@ def main() -> None:
     for certificates in (str(directory("certs_dir")), variables.get("certs_dir", "")):
         files.update(os.path.join(certificates, file) for file in CERTIFICATES)
     for file in sorted(files):
-        if file.startswith("/") and file.isprintable() and os.path.exists(file):
+        if file.startswith("/") and not UNPRINTABLE.search(file) and os.path.exists(file):
             print("file", file)
 
 

@@ -99,7 +99,7 @@ def read_all(notes: Path) -> dict[Path, Recording]:
 
 
 def targets_of(console: Console, leg: str) -> list[str]:
-    return re.findall(r"(?s)<function>session_record</function>\s*<target>(.*?)</target>", console.ask(f"uuid_buglist {leg}"))
+    return re.findall(r"(?s)<function>session_record</function>\s*<target>(.*?)</target>", console.ask(f"uuid_buglist {quote(leg)}"))
 
 
 def in_progress(console: Console) -> Iterator[Recording]:

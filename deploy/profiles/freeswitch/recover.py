@@ -8,7 +8,7 @@ import os
 import time
 from contextlib import suppress
 
-from switch import Console
+from switch import Console, quote
 
 ROUNDS = 60
 # A re-INVITE that gets no answer ends after 32 seconds.
@@ -17,7 +17,7 @@ ABANDONED_AFTER_S = 35
 
 def waiting_legs(console: Console) -> list[str]:
     waiting = [row["uuid"] for row in console.channels() if row["state"] == "CS_RESET"]
-    return [uuid for uuid in waiting if console.ask(f"uuid_getvar {uuid} recovered") == "true"]
+    return [uuid for uuid in waiting if console.ask(f"uuid_getvar {quote(uuid)} recovered") == "true"]
 
 
 def main() -> None:

@@ -1,6 +1,5 @@
 """Talks to the FreeSWITCH on this server. Usage: switch.py calls"""
 
-import html
 import json
 import os
 import pwd
@@ -9,7 +8,6 @@ import socket
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from urllib.parse import unquote
 
 # For each of FreeSWITCH's variables: its command-line option, the packages' directory and Holdfast's class.
 DIRECTORIES = {
@@ -23,6 +21,7 @@ DIRECTORIES = {
     "sounds_dir": ("-sounds", "/usr/share/freeswitch/sounds", "default"),
 }
 FUSIONPBX_SETTINGS = Path("/etc/fusionpbx/config.conf")
+ENTITIES = {"amp": "&", "apos": "'", "gt": ">", "lt": "<", "quot": '"'}
 
 
 def directory(variable: str) -> Path:
@@ -30,8 +29,8 @@ def directory(variable: str) -> Path:
     option, default, _ = DIRECTORIES[variable]
     defaults = Path("/etc/default/freeswitch")
     text = defaults.read_text(errors="replace") if defaults.exists() else ""
-    given = re.findall(rf"""(?m)^\s*DAEMON_OPTS=(?:.*["'\s])?{option}\s+([^"'\s]+)""", text)
-    return Path(given[-1] if given else default)
+    given = re.findall(rf"""(?m)^\s*DAEMON_OPTS=(?:.*["'\s])?{option}\s+(?:\\?(["'])(.+?)\\?\1|([^"'\s]+))""", text)
+    return Path("".join(given[-1][1:]) if given else default)
 
 
 def loaded_configuration() -> Path:
@@ -42,7 +41,9 @@ def loaded_configuration() -> Path:
 def fusionpbx_settings() -> dict[str, str]:
     """Returns nothing on a server without FusionPBX."""
     text = FUSIONPBX_SETTINGS.read_text(errors="replace") if FUSIONPBX_SETTINGS.exists() else ""
-    return {key: value for key, _, value in re.findall(r"""(?m)^[ \t]*([\w.]+)[ \t]*=[ \t]*(["']?)(.*?)\2[ \t]*$""", text)}
+    # PHP reads this file, and takes a semicolon outside quotes for the start of a comment.
+    lines = re.findall(r"""(?m)^[ \t]*([\w.]+)[ \t]*=[ \t]*(["']?)(.*?)\2[ \t]*(?:;.*)?$""", text)
+    return {key: value for key, _, value in lines}
 
 
 def become_owner(path: Path) -> None:
@@ -54,13 +55,25 @@ def become_owner(path: Path) -> None:
         os.setuid(owner.st_uid)
 
 
+def unescape(value: str) -> str:
+    """Decodes an attribute as FreeSWITCH does. It leaves any other `&` alone, also in an entity of HTML such as `&copy`."""
+
+    def decode(found: re.Match[str]) -> str:
+        if found[1]:
+            return ENTITIES[found[1]]
+        code = int(found[2]) if found[2] else int(found[3], 16)
+        return chr(code) if 0 < code <= sys.maxunicode else found[0]
+
+    return re.sub(rf"&(?:({'|'.join(ENTITIES)})|#([0-9]+)|#x([0-9a-fA-F]+));", decode, value)
+
+
 def console_settings() -> dict[str, str]:
     """Reads the settings of mod_event_socket. This runs every second, so it does not parse the whole file."""
-    text = re.sub(r"(?s)<!--.*?-->", "", loaded_configuration().read_text(errors="replace"))
+    text = re.sub(r"(?s)<!--.*?-->", "", os.fsdecode(loaded_configuration().read_bytes()))
     section = re.search(r"""(?s)name=["']event_socket\.conf["'].*?</configuration>""", text)
     settings = {}
     for tag in re.split(r"<param\b", section[0] if section else "")[1:]:
-        found = {key: html.unescape(value) for key, _, value in re.findall(r"""(\w+)\s*=\s*(["'])(.*?)\2""", tag)}
+        found = {key: unescape(value) for key, _, value in re.findall(r"""(\w+)\s*=\s*(["'])(.*?)\2""", tag)}
         settings[found.get("name", "")] = found.get("value", "")
     return settings
 
@@ -103,14 +116,15 @@ class Console:
         return self.exchange("api " + command)[1].strip()
 
     def variables(self) -> dict[str, str]:
-        return dict(line.partition("=")[::2] for line in self.ask("global_getvar").splitlines())
+        return dict(line.partition("=")[::2] for line in self.ask("global_getvar").split("\n"))
 
     def channels(self) -> list[dict[str, str]]:
         return list(json.loads(self.ask("show channels as json")).get("rows", []))
 
     def subscribe(self, names: list[str], wanted: list[tuple[str, str]]) -> Iterator[dict[str, str]]:
         """Returns the events of these names that have one of the `wanted` headers. The console serves nothing else afterwards."""
-        for request in [*(f"filter {name} {value}" for name, value in wanted), f"event plain {' '.join(names)}"]:
+        # The plain format does not escape the `%` in a name such as `%2B49.wav`, so its values cannot be decoded.
+        for request in [*(f"filter {name} {value}" for name, value in wanted), f"event json {' '.join(names)}"]:
             if not self.exchange(request)[0].get("Reply-Text", "").startswith("+OK"):
                 raise ConnectionError(f"it refuses `{request}`")
         self.socket.settimeout(None)
@@ -119,9 +133,8 @@ class Console:
     def events(self) -> Iterator[dict[str, str]]:
         while True:
             headers, body = self.receive()
-            if headers.get("Content-Type") == "text/event-plain":
-                lines = (line.partition(": ") for line in body.partition("\n\n")[0].split("\n"))
-                yield {name: unquote(value, errors="surrogateescape") for name, _, value in lines}
+            if headers.get("Content-Type") == "text/event-json":
+                yield json.loads(body)
 
 
 def print_calls() -> None:

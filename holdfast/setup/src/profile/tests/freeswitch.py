@@ -1,6 +1,7 @@
 """Tests the FreeSWITCH profile's scripts against a fake console and a fake clock. tests.rs runs this file."""
 
 import io
+import json
 import os
 import runpy
 import sqlite3
@@ -8,7 +9,7 @@ import unittest
 from contextlib import closing, redirect_stdout
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import check
 import directories
@@ -273,6 +274,53 @@ class Settings(Site):
         self.assertIn(f"default {self.directory('log_dir')}", output.getvalue().splitlines())
 
 
+class Formats(Site):
+    def test_a_password_is_decoded_as_freeswitch_decodes_it(self):
+        param = check.param("password", "a&copy &amp;lt; &#x416;&#1046;Ж>'")
+        switch.loaded_configuration().write_text(f'<configuration name="event_socket.conf">{param}</configuration>')
+        self.assertEqual(switch.console_settings(), {"password": "a&copy &lt; ЖЖЖ>'"})
+
+    def test_a_value_that_freeswitch_does_not_escape_is_read(self):
+        self.freeswitch.core = check.param("password", 'a&amp;<!b&"c<') + check.param("name", "&#x416; &lt;1&gt;")
+        settings = check.settings_of(check.configuration(self.freeswitch, "switch.conf"))
+        self.assertEqual(settings, {"password": 'a&<!b&"c<', "name": "Ж <1>"})
+
+    def test_a_script_may_have_spaces_of_any_language_in_its_name(self):
+        script = self.top / "my 東京\u3000本社.lua"
+        script.touch()
+        switch.loaded_configuration().write_text(f"""<action application="lua" data="'{script}' 1"/>""")
+        with redirect_stdout(io.StringIO()) as output:
+            directories.main()
+        self.assertIn(f"file {script}", output.getvalue().splitlines())
+
+
+class Console(unittest.TestCase):
+    def test_a_directory_of_the_service_may_have_quotes(self):
+        text = r"""DAEMON_OPTS="-nonat -conf '/a b' -log \"/журнал 1\" -db /c" """
+        with patch.object(Path, "exists", return_value=True), patch.object(Path, "read_text", return_value=text):
+            self.assertEqual([str(switch.directory(name)) for name in ("conf_dir", "log_dir", "db_dir")], ["/a b", "/журнал 1", "/c"])
+
+    def test_an_event_keeps_the_name_of_its_recording(self):
+        event = {"Media-Bug-Target": "/a/%2B49 Ж'\n.wav"}
+        body = json.dumps(event, ensure_ascii=False).encode()
+        answers = b"Reply-Text: +OK\n\nContent-Length: %d\nContent-Type: text/event-json\n\n%s" % (len(body), body)
+        requests = io.BytesIO()
+        console = object.__new__(switch.Console)
+        console.socket = Mock()
+        console.stream = io.BufferedRWPair(io.BytesIO(answers), requests)
+        self.assertEqual(next(console.subscribe(["MEDIA_BUG_START"], [])), event)
+        self.assertEqual(requests.getvalue(), b"event json MEDIA_BUG_START\n\n")
+
+    def test_a_leg_that_is_named_after_its_call_id_stays_one_argument(self):
+        console = Mock()
+        console.channels.return_value = [{"uuid": "a'b@host", "state": "CS_RESET"}]
+        console.ask.return_value = ""
+        recover.waiting_legs(console)
+        list(recordings.in_progress(console))
+        asked = [call.args[0] for call in console.ask.call_args_list]
+        self.assertEqual(asked, [r"uuid_getvar a\'b@host recovered", r"uuid_buglist a\'b@host"])
+
+
 class FusionPbx(Site):
     def setUp(self):
         super().setUp()
@@ -284,6 +332,10 @@ class FusionPbx(Site):
 
     def test_its_settings_are_read_with_and_without_quotes(self):
         self.assertEqual(switch.fusionpbx_settings(), {"database.0.password": "a b", "project.path": "", "cache.method": "file"})
+
+    def test_a_semicolon_begins_a_comment_only_outside_quotes(self):
+        switch.FUSIONPBX_SETTINGS.write_text('a = "x;Ж y" ; old\nb = file ; usual\n')
+        self.assertEqual(switch.fusionpbx_settings(), {"a": "x;Ж y", "b": "file"})
 
     def test_only_the_settings_without_a_page_are_given_as_xml(self):
         (self.directory("conf_dir") / "vars.xml").write_text('<X-PRE-PROCESS cmd="set" data="external_sip_ip=$${local_ip_v4}"/>')
