@@ -18,7 +18,9 @@ setting() {
     {
         # The label of the database is followed by the path of its file.
         printf '%s\n' "$shown" | sed -n "/^ *ASTDB:/s|/[^/]*\$||; s|^ *$2:\s*/|/|p"
-        sed -n "s/;.*//; s|^\s*$1\s*=>\?\s*/|/|p" "$file" 2>/dev/null || true
+        # In the file, the last value counts, and the keys are one level below `astkeydir`.
+        sed -nE 's/(^|[^\\]);.*/\1/; s/\\;/;/g; s/\s*$//; s|^\s*astkeydir\b.*|&/keys|I;'" s|^\s*$1\s*=>?\s*/|/|Ip" "$file" 2>/dev/null |
+            tail -n 1
     } | sed -n '1{s/\s*$//;p}'
 }
 

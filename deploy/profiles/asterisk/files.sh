@@ -28,6 +28,7 @@ without_comments() {
                     break
                 }
             }
+            gsub(/\\;/, ";", text)
             print text
         }' "$file"
     done
@@ -43,7 +44,7 @@ with_includes() (
         text=$(without_comments "$file")
         printf '#read %s\n%s\n' "$file" "$text"
         [ "$depth" -lt 10 ] || continue
-        printf '%s\n' "$text" | sed -nE 's/^\s*#(try)?include\s+["<]?([^">]*[^">[:space:]]).*/\2/Ip' | while read -r pattern; do
+        printf '%s\n' "$text" | sed -nE 's/^\s*#(try)?include\s+(.*\S)\s*$/\2/I; T; s/^"(.*)"$|^<(.*)>$/\1\2/; p' | while read -r pattern; do
             [ -z "${pattern##/*}" ] || pattern=$settings/$pattern
             IFS=
             # shellcheck disable=SC2086 # The pattern may have wildcards.
@@ -55,7 +56,7 @@ with_includes() (
 # Repeats each line that uses a variable whose value is a path, with that value in its place.
 with_variables() {
     awk '{ print; lines[NR] = $0 }
-        match($0, /[A-Za-z_][A-Za-z0-9_]*[ \t]*=[ \t]*\/[^ \t,)]*/) {
+        match($0, /[A-Za-z_][A-Za-z0-9_]*[ \t]*=[ \t]*\/([^,)]*[^ \t,)])?/) {
             split(substr($0, RSTART, RLENGTH), parts, /[ \t]*=[ \t]*/)
             sub(/^_+/, "", parts[1])
             values["${" parts[1] "}"] = values["${GLOBAL(" parts[1] ")}"] = parts[2]
@@ -96,10 +97,12 @@ all=$(
     # A site lowers the requirements in this file for old phones.
     echo /etc/ssl/openssl.cnf
 
-    # A path is the whole value of a key, or a word in a command.
+    # A path is the whole value of a key, a word in a command, or an argument of an application, which may have spaces.
     {
         printf '%s\n' "$all" | sed -nE 's/^[^=]*=>?\s*(\/.*\S)\s*$/\1/p'
         printf '%s\n' "$all" | with_variables | tr " \t=,()\"'|&<>?:;\`" '\n' | sed -n '/^\/./p'
+        # A command that ends with a certificate must not be taken for a missing certificate.
+        printf '%s\n' "$all" | with_variables | tr "=,()\"'|&<>?:;\`" '\n' | sed -nE '/\.(cer|crt|key|pem)\s*$/d; s/^\s*(\/.* )/\1/p'
     } | sort --unique | while read -r path; do
         if is_script_or_certificate "$path"; then printf '%s\n' "$path"; fi
         # A prompt is named without the extension of its format.

@@ -3,7 +3,16 @@
 # Usage: locks.sh remove   Removes them. Run this only while Asterisk is down.
 #        locks.sh check    Prints a line if a lock has lasted for over a minute.
 set -eu
-spool=$(sed -n 's/;.*//; s/\s*$//; s|^\s*astspooldir\s*=>\?\s*/|/|p' /etc/asterisk/asterisk.conf | head -n 1)
+export LC_ALL=C
+file=/etc/asterisk/asterisk.conf
+
+last_spool() {
+    sed -nE 's/(^|[^\\]);.*/\1/; s/\\;/;/g; s/\s*$//; s|^\s*astspooldir\s*=>?\s*/|/|Ip' | tail -n 1
+}
+
+# Asterisk ignores a template such as `[directories](!)`. Unless somebody has edited it, it shows the built-in directory.
+spool=$(awk '/^[ \t]*\[/ { is_template = /^[^;]*\]\([^)]*!/ } !is_template' "$file" | last_spool)
+[ -n "$spool" ] || [ -d /var/spool/asterisk/voicemail ] || [ ! -f "$file" ] || spool=$(last_spool <"$file")
 spool=${spool:-/var/spool/asterisk}
 
 case $1 in

@@ -9,6 +9,7 @@ done
 [ ! -f /usr/local/sbin/dehydrated ] || echo file /usr/local/sbin/dehydrated
 
 { nginx -T || true; cat /etc/apache2/sites-enabled/* || true; } 2>/dev/null |
-    sed --regexp-extended --quiet \
-        's/^\s*(ssl_(certificate|certificate_key|trusted_certificate|client_certificate|dhparam)|SSL[A-Za-z]*File)\s+"?(\/[^";[:space:]]+).*/file \3/p' |
+    LC_ALL=C sed --regexp-extended --quiet \
+        -e 's/^\s*(ssl_(certificate|certificate_key|trusted_certificate|client_certificate|dhparam)|SSL[A-Za-z]*File)\s+//; T' \
+        -e "s/^(\"(\/[^\"]+)\"|'(\/[^']+)'|(\/[^;[:space:]]+)).*/file \2\3\4/p" |
     sort --unique

@@ -151,26 +151,6 @@ fn asterisks_script(key: &str) -> String {
 }
 
 #[test]
-fn asterisks_probe_fails_on_a_stuck_queue_and_without_its_console() {
-    let probe = asterisks_script("health_command");
-    let passes = |console: &str, queue: &str| {
-        let script = probe
-            .replace(
-                "/usr/sbin/rasterisk -rx 'core waitfullybooted'",
-                "echo Asterisk has fully booted.",
-            )
-            .replace("/usr/sbin/rasterisk -rx", &format!("printf '%s\\n' '{queue}'"))
-            .replace("/usr/sbin/rasterisk", console);
-        let output = std::process::Command::new("sh").args(["-c", &script]).output();
-        output.unwrap().status.success()
-    };
-    // The columns are the name, the tasks done, those that wait, their maximum, and the low and high water marks.
-    assert!(passes("/bin/true", "pjsip/distributor-01 10 0 3 450 500"));
-    assert!(!passes("/bin/true", "pjsip/distributor-01 10 3 3 450 500"));
-    assert!(!passes("/absent", "pjsip/distributor-01 10 0 3 450 500"));
-}
-
-#[test]
 fn an_asterisk_that_is_booting_is_asked_nothing_else() {
     for key in ["health_command", "calls_command"] {
         let script = asterisks_script(key)

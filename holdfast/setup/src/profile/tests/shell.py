@@ -1,13 +1,18 @@
 """Tests the profiles' shell scripts in a temporary directory, with stub programs. tests.rs runs this file."""
 
 import os
+import shutil
 import subprocess
 import sys
 import unittest
+from itertools import product
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import tomllib
+
 PROFILES = Path(__file__).resolve().parents[5] / "deploy/profiles"
+NAMES = ["Main Trunk", "Trunk 1 900 2 3", "a!b,c;d|e<f&'g\"", "Москва 1", "東京\u3000本社", "Ж" * 40]
 
 
 class Server(unittest.TestCase):
@@ -24,7 +29,7 @@ class Server(unittest.TestCase):
 
     def run_with_stubs(self, command, **variables):
         environment = {"PATH": f"{self.top}/bin:{os.environ['PATH']}", **variables}
-        return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
+        return subprocess.run(command, env=environment, capture_output=True, errors="replace", timeout=60, check=False)
 
 
 class Redis(Server):
@@ -66,6 +71,12 @@ class FusionPbx(Server):
         self.stub("nginx", f"echo '{settings}'")
         lines = self.run_with_stubs(["sh", PROFILES / "fusionpbx/web-directories.sh"]).stdout.splitlines()
         self.assertEqual([line for line in lines if not line.split()[1].startswith(("/etc", "/usr", "/var"))], ["file /a/full.pem", "file /a/key.pem"])
+
+    def test_a_certificate_in_quotes_may_have_any_name(self):
+        (self.top / "site").write_text("""ssl_certificate "/a/my 東京;.pem";\nssl_certificate_key '/a/my key.pem'; # "old"\n""")
+        self.stub("nginx", f"cat {self.top}/site")
+        lines = self.run_with_stubs(["sh", PROFILES / "fusionpbx/web-directories.sh"]).stdout.splitlines()
+        self.assertEqual({line for line in lines if " /a/" in line}, {"file /a/my 東京;.pem", "file /a/my key.pem"})
 
     def test_postgresqls_version_is_that_of_the_installed_cluster_on_the_usual_port(self):
         script = (PROFILES / "fusionpbx/postgresql-version.sh").read_text()
@@ -117,6 +128,43 @@ class Asterisk(Server):
         expected += ["keys/my key", "music", "notify", "prompts/hello.wav", "site/a b.conf"]
         self.assertEqual(self.named_files(), [f"file {name}" for name in expected])
 
+    def test_a_named_file_may_have_spaces_separators_and_any_script(self):
+        names = ["a;b.sh", "inc/a>b.conf", "my bin/route.py", "my bin/счёт.php", "my prompts/你好.wav"]
+        for name in names:
+            self.write(name)
+        self.write("etc/voicemail.conf", "externnotify = TOP/a\\;b.sh ; comment\n#include <TOP/inc/a>b.conf>\n")
+        self.write(
+            "etc/extensions.conf",
+            """BIN = TOP/my bin ; comment
+            exten => 1,1,AGI(${BIN}/route.py)
+            same => n,AGI(TOP/my bin/счёт.php,x)
+            same => n,System(TOP/absent --key old.pem)
+            same => n,Playback(beep&TOP/my prompts/你好)""",
+        )
+        self.assertEqual(self.named_files(), [f"file {name}" for name in names])
+
+    def test_the_directories_of_a_stopped_asterisk_are_read_as_it_would_read_them(self):
+        for name in ("my data;1/moh/a", "ключи/keys/a", "old/a", "a&b|c/a"):
+            self.write(name)
+        settings = "astspooldir => TOP/old\nAstSpoolDir = TOP/a&b|c ; moved\nastdatadir => TOP/my data\\;1\nastkeydir => TOP/ключи\n"
+        self.write("etc/asterisk.conf", f"[directories]\n{settings}")
+        self.stub("asterisk", "exit 1")
+        script = (PROFILES / "asterisk/directories.sh").read_text().replace("/etc/asterisk", f"{self.top}/etc")
+        lines = self.run_with_stubs(["sh", "-c", script, "sh", "/dev/null"]).stdout.replace(f"{self.top}/", "").splitlines()
+        self.assertEqual(lines[:3], ["default ключи/keys", "default a&b|c", "default my data;1/moh"])
+
+    def test_locks_are_found_in_the_spool_that_asterisk_uses(self):
+        script = (PROFILES / "asterisk/locks.sh").read_text()
+        script = script.replace("/etc/asterisk", f"{self.top}/etc").replace("/var/spool/asterisk", f"{self.top}/usual")
+        self.stub("setpriv", 'shift 5; exec "$@"')
+        settings = self.write("etc/asterisk.conf")
+        for section, spool in [("[directories](!)", "my спул;1"), ("[directories](!)", "usual"), ("[directories]", "my спул;1")]:
+            # The comment is in Latin-1.
+            settings.write_bytes(f"{section}\nAstSpoolDir => {self.top}/my спул\\;1 ; ".encode() + b"ge\xe4ndert\n")
+            locks = [self.write(f"{spool}/voicemail/{name}/{name}/INBOX/.lock") for name in NAMES]
+            self.run_with_stubs(["sh", "-c", script, "sh", "remove"], LC_ALL="C.UTF-8")
+            self.assertEqual([lock for lock in locks if lock.exists()], [], section)
+
     def test_the_data_sources_count_only_for_an_enabled_connection(self):
         disabled = "[ENV]\n[asterisk]\nenabled => no\ndsn => asterisk\n"
         self.write("etc/res_odbc.conf", disabled + "#include more.conf\n")
@@ -138,6 +186,92 @@ class Asterisk(Server):
         self.assertTrue(alarm.endswith(f"Delete {stale[0]}."), alarm)
         self.run_with_stubs(["sh", "-c", script, "sh", "remove"])
         self.assertEqual([path for path in stale + others if path.exists()], others)
+
+
+def task_processor(name, done=10, waiting=0, times=()):
+    """Returns a row of `core show taskprocessors`. Asterisk cuts and pads a name by bytes, even within a character."""
+    numbers = (done, waiting, 900, 450, 500, *times)
+    return (name.encode()[:61] + b"-0000003c").ljust(70) + "".join(f" {number:10}" for number in numbers).encode() + b"\n"
+
+
+def channel(name, state="Up", application="Dial", data="", bridge="", unique_id="1700000000.1"):
+    """Returns a row of `core show channels concise`, which is the same in Asterisk 16, 20 and 22."""
+    return f"PJSIP/{name}-00000001!{name}!{name}!1!{state}!{application}!{data}!101!{name}!!3!25!{bridge}!{unique_id}\n"
+
+
+class AsteriskConsole(Server):
+    """Runs the commands of Asterisk's unit with each awk, and with a stand-in for rasterisk."""
+
+    # Asterisk 16 and early versions of 20 have no further columns. Later ones add the shortest and the longest time.
+    TIMES = ((), (3, 12345678901))
+
+    def setUp(self):
+        super().setUp()
+        # The second question about the queues gets the answer in `later`, if there is one.
+        self.stub("sleep", f"cd {self.top}; [ ! -e later ] || mv later taskprocessors")
+        self.console('cat "${2##* }"')
+        (self.top / "waitfullybooted").write_text("Asterisk has fully booted.\n")
+
+    def console(self, script):
+        self.stub("rasterisk", f"cd {self.top}; {script}")
+
+    def run_command(self, key, **answers):
+        unit = tomllib.loads((PROFILES / "asterisk/units.toml").read_text())["unit"][1]
+        command = [word.replace("/usr/sbin", f"{self.top}/bin") for word in unit[key]]
+        results = set()
+        for awk in filter(None, map(shutil.which, ("awk", "gawk", "mawk"))):
+            self.stub("awk", f'exec {awk} "$@"')
+            for name, answer in answers.items():
+                (self.top / name).write_bytes(answer)
+            ended = self.run_with_stubs(command, LC_ALL="C.UTF-8")
+            results.add((ended.returncode, ended.stdout + ended.stderr))
+        [result] = results
+        return result
+
+    def probe(self, rows, later=None):
+        header = b"\n" + b"Processor".ljust(70) + b"  Processed   In Queue  Max Depth  Low water High water\n"
+        footer = b"\n2 taskprocessors\n\n"
+        return self.run_command("health_command", taskprocessors=header + rows + footer, later=header + (later or rows) + footer)[0]
+
+    def count(self, *rows):
+        return self.run_command("calls_command", concise="".join(rows).encode())
+
+    def test_a_queue_is_judged_by_its_numbers_whatever_its_name(self):
+        for name, times in product(NAMES, self.TIMES):
+            with self.subTest(name=name, times=times):
+                self.assertEqual(self.probe(task_processor(f"pjsip/options/{name}", 9000, 1, times)), 0)
+                self.assertEqual(self.probe(task_processor(f"pjsip/options/{name}", 0, 451, times)), 1)
+
+    def test_a_sip_worker_fails_the_probe_only_if_it_does_not_advance(self):
+        for times in self.TIMES:
+            idle, waiting, advanced = (task_processor("pjsip/distributor", *counts, times) for counts in [(10, 0), (10, 3), (11, 3)])
+            self.assertEqual([self.probe(idle), self.probe(waiting), self.probe(waiting, advanced)], [0, 1, 0])
+
+    def test_the_probe_fails_without_the_console(self):
+        (self.top / "bin/rasterisk").unlink()
+        self.assertEqual(self.probe(task_processor("pjsip/distributor")), 1)
+
+    def test_calls_are_counted_whatever_their_names_and_data(self):
+        self.assertEqual(self.count(), (0, "0\n"))
+        for name in NAMES:
+            ringing = [channel(name, "Ring", data=f"PJSIP/{name}"), channel(name, "Ringing", "AppDial", "(Outgoing Line)")]
+            bridged = [channel(name, bridge="b1"), channel(name, application="AppDial", bridge="b1")]
+            alone = channel(name, application="Set", data="TEXT=one!\n\ntwo", unique_id=f"{name}-1700000000.1")
+            messages = channel(name).replace("PJSIP", "Message")
+            self.assertEqual(self.count(alone, *ringing, *bridged, messages), (0, "3\n"), name)
+
+    def test_a_warning_of_the_console_itself_does_not_prevent_the_count(self):
+        self.console('echo "No ethernet interface found for seeding global EID."; cat "${2##* }"')
+        self.assertEqual([self.count(), self.count(channel("101"))], [(0, "0\n"), (0, "1\n")])
+
+    def test_a_refusal_is_no_count(self):
+        refusal = "Command 'core show channels concise' cannot be run during shutdown\n"
+        self.assertEqual(self.count(refusal), (1, f"Asterisk answers: {refusal}"))
+
+    def test_during_a_graceful_shutdown_asterisk_is_busy_and_its_calls_are_unknown(self):
+        self.console("""echo "Command '$2' cannot be run during shutdown" """)
+        self.assertEqual(self.run_command("health_command"), (75, "Asterisk is finishing its calls before it stops or restarts\n"))
+        self.assertEqual(self.count(), (1, "Asterisk does not count its calls while it stops or restarts\n"))
 
 
 class Crontab(Server):
