@@ -81,6 +81,8 @@ struct Episode {
     answered_check_began: Option<BootMs>,
     /// The unit's dependencies were healthy when the last check was requested.
     is_check_conclusive: bool,
+    /// The grace period was over, and no dependency was down, when the last check was requested.
+    may_check_begin_count: bool,
     /// The dependencies were healthy when the last answered check was requested, and have been since its answer.
     was_check_conclusive: bool,
     /// The result of the latest check that could determine the unit's health.
@@ -600,7 +602,13 @@ impl UnitTracker {
             self.episode.pending_check = Some(issue_job(self.id, &mut self.next_job, verb, step));
             self.episode.check_requested_at = Some(now);
             self.episode.is_check_conclusive = self.dependencies == Dependencies::Healthy;
+            self.episode.may_check_begin_count = self.is_judged(now) && self.may_begin_count();
         }
+    }
+
+    /// Returns true if the grace period is over.
+    fn is_judged(&self, now: BootMs) -> bool {
+        now.since(self.judged_from) >= self.policy.health_grace
     }
 
     /// Discards the answer of the check that is under way, and makes the next check due at once.
@@ -613,6 +621,7 @@ impl UnitTracker {
     fn restart_grace(&mut self, now: BootMs) {
         self.judged_from = now;
         self.episode.failures = 0;
+        self.episode.may_check_begin_count = false;
         self.services.restart_grace(now);
     }
 

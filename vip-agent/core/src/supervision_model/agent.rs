@@ -16,7 +16,6 @@ use crate::world::at;
 use crate::{BootMs, Duty, Goal, Outcome, Pbx, Seen, Verb};
 
 const TICK_MS: u64 = 20;
-const PROBE_TIMEOUT_MS: u64 = 5000;
 
 /// What a verb does next.
 enum Stage {
@@ -46,6 +45,7 @@ pub(super) struct Node {
     pub(super) events: Vec<BTreeSet<u64>>,
     /// How long the node has asked for a failover.
     pub(super) failed_ms: u64,
+    probe_timeouts_ms: Vec<u64>,
     pbx: Pbx,
     raised_faults: RaisedFaults,
     ends: Vec<Ends>,
@@ -64,6 +64,7 @@ impl Node {
             crashes_without_database_ms: None,
             events: vec![BTreeSet::new(); services.len()],
             failed_ms: 0,
+            probe_timeouts_ms: Vec::from_iter(policies.iter().map(|unit| unit.health_timeout.as_millis() as u64)),
             pbx: Pbx::new(policies, at(0)),
             raised_faults: RaisedFaults::default(),
             ends: vec![Ends::default(); services.len()],
@@ -264,7 +265,7 @@ impl Node {
             "refused"
         } else if !service.is_frozen && !waits_for_database {
             return Some(Ok(()));
-        } else if self.now >= began + PROBE_TIMEOUT_MS {
+        } else if self.now >= began + self.probe_timeouts_ms[unit] {
             "no answer"
         } else {
             return None;

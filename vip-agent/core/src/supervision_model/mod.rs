@@ -18,19 +18,20 @@ use crate::world::probe;
 
 const DATABASE: usize = 0;
 const PBX: usize = 1;
-const SEEDS: std::ops::Range<u64> = 0..180;
+const SEEDS: std::ops::Range<u64> = 0..200;
 const PROGRAMS_ERROR: &str = "cannot read pbx.conf";
 
 type Verdict = Result<(), String>;
 type Story = fn(&mut Random) -> Verdict;
 
-const STORIES: [Story; 9] = [
+const STORIES: [Story; 10] = [
     an_orderly_exit_moves_nothing,
     orderly_restarts_are_no_faults,
     every_crash_counts,
     a_crash_during_maintenance_is_only_an_event,
     a_service_that_dies_in_each_start_is_given_up,
     two_hangs_do_not_add_up,
+    two_hangs_take_the_time_of_the_slower,
     a_pbx_that_waits_for_its_database_is_not_killed,
     crashes_while_the_database_is_down_count_as_one,
     a_unit_serves_from_the_moment_that_it_answers,
@@ -224,6 +225,28 @@ fn two_hangs_do_not_add_up(random: &mut Random) -> Verdict {
     require(is_replaced, "two hangs have added up")?;
     require(node.run_until(30_000, Node::is_healthy), "the PBX did not come back")?;
     require(node.failed_ms == 0, "one hang of each has asked for a failover")
+}
+
+/// The dependency's hang is found before the PBX's first probe has failed, as rtpengine's is.
+fn two_hangs_take_the_time_of_the_slower(random: &mut Random) -> Verdict {
+    let quick = Unit {
+        health_every: Duration::from_millis(500),
+        health_timeout: Duration::from_secs(1),
+        ..policy("database", 1)
+    };
+    let services = [1500, 15_000].map(|start_ms_max| Service::new(random, Restart::No, start_ms_max));
+    let mut node = Node::new(
+        vec![quick, policy("pbx", 1)],
+        services.into(),
+        20,
+        Random(random.next()),
+    );
+    start(&mut node, random)?;
+    node.services[DATABASE].is_frozen = true;
+    node.services[PBX].is_frozen = true;
+    // Alone, the PBX would need one interval and three probes. One probe may be cut short when the database is back.
+    let is_replaced = node.run_until(22_500, |node| node.services[PBX].kills > 0);
+    require(is_replaced, "two hangs have added up")
 }
 
 fn a_pbx_that_waits_for_its_database_is_not_killed(random: &mut Random) -> Verdict {

@@ -4,7 +4,8 @@
 //! 1. The unit is not restarted while a dependency is down or fails a check.
 //! 2. If it passed its checks until the dependency went down, it gets a new grace period when that is back.
 //! 3. If it was failing already, it keeps its count of failed checks, so that the times to detect two hangs do not add
-//!    up. It is restarted only after one whole probe has failed with its dependencies healthy.
+//!    up. That includes a probe that was still waiting for its answer when the dependency went down. The unit is
+//!    restarted only after one whole probe has failed with its dependencies healthy.
 
 use super::{Context, UnitTracker};
 use crate::clock::BootMs;

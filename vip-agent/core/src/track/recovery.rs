@@ -314,8 +314,10 @@ impl UnitTracker {
             }
             Seen::Unhealthy(why) => {
                 self.detail.clone_from(why);
-                let is_judged = now.boot.since(self.judged_from) >= self.policy.health_grace;
-                if self.state == State::Healthy && is_judged && (self.episode.failures > 0 || self.may_begin_count()) {
+                // A dependency may have gone down while the probe waited for its answer.
+                let was_failing_before = self.episode.may_check_begin_count && !Mutation::HangsAddUp.is_on();
+                let begins_count = was_failing_before || (self.is_judged(now.boot) && self.may_begin_count());
+                if self.state == State::Healthy && (self.episode.failures > 0 || begins_count) {
                     self.episode.failures += 1;
                 }
             }
