@@ -10,7 +10,7 @@ permissions:
 
 env:
   # scripts/check.sh reads this line.
-  RUST_VERSION: 1.95.0
+  RUST_VERSION: 1.100.1
 
 jobs:
   test:

@@ -11,7 +11,7 @@ jobs:
   package:
     runs-on: ubuntu-24.04
     # The package runs on the release that it was built on, and on later ones. Debian 12 has the oldest C library.
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4

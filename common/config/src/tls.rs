@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -15,6 +15,18 @@ use rustls::{ClientConfig, DistinguishedName, Error, RootCertStore};
 
 use crate::Tls;
 use crate::text::read_pem;
+
+/// Returns the cryptography of every TLS connection. It is also made the default of the process, where `reqwest` looks.
+pub fn provider() -> Arc<CryptoProvider> {
+    #[expect(
+        deprecated,
+        reason = "the alternative, aws-lc-rs, is a second C library to build beside RocksDB"
+    )]
+    let provider = rustls::crypto::ring::default_provider();
+    // This fails only if it has been done before.
+    let _ = provider.clone().install_default();
+    Arc::new(provider)
+}
 
 #[derive(Debug)]
 pub struct Verifier {
@@ -26,7 +38,7 @@ impl Verifier {
     pub fn new(authorities: Vec<CertificateDer<'_>>) -> Result<Arc<Self>, Error> {
         let mut roots = RootCertStore::empty();
         authorities.into_iter().try_for_each(|authority| roots.add(authority))?;
-        let (roots, provider) = (Arc::new(roots), Arc::new(default_provider()));
+        let (roots, provider) = (Arc::new(roots), provider());
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
         Ok(Arc::new(Self {
@@ -44,7 +56,7 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
 
 /// Returns a TLS 1.3 client that trusts `ca`. `identity` is its certificate and its key. All three are PEM.
 pub fn client(ca: &str, identity: Option<(&str, &str)>) -> Result<ClientConfig, Error> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Verifier::new(certificates(ca)?)?);

@@ -4,7 +4,6 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustls::client::danger::ServerCertVerifier;
@@ -26,7 +25,7 @@ const CHECK_CLOCK: &str = "check this machine's clock, or create a new certifica
 /// Records the errors of the three files in `document`. Keys that already have an error are skipped.
 pub(crate) fn check(document: &Document, config: &Config, now: SystemTime) {
     let now = now.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crate::tls::provider();
     let file = |key, path| document.is_valid(key).then_some(File { document, key, path });
     let (ca, cert) = (file("tls.ca", &config.tls.ca), file("tls.cert", &config.tls.cert));
     let name = &config.cluster.nodes[config.this].name;

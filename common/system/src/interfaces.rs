@@ -5,11 +5,12 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use futures::TryStreamExt as _;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
 use rtnetlink::packet_route::link::{InfoKind, InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, Prop};
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};
+use rtnetlink::proto::NetlinkProtoError;
 
 /// A bond in a bridge needs two steps. The limit only guards against a list that changed while it was read.
 const CONTROLLERS_MAX: usize = 4;
@@ -57,7 +58,7 @@ impl Link {
             match attribute {
                 LinkAttribute::IfName(name) => link.name.clone_from(name),
                 // A bond changes the address of its ports, so the permanent one wins.
-                LinkAttribute::PermAddress(address) => link.mac_address = address[..].try_into().ok(),
+                LinkAttribute::PermHwaddr(address) => link.mac_address = address[..].try_into().ok(),
                 LinkAttribute::Address(address) => link.mac_address = link.mac_address.or(address[..].try_into().ok()),
                 LinkAttribute::Controller(index) => link.controller = Some(*index),
                 LinkAttribute::PropList(properties) => {
@@ -115,7 +116,7 @@ pub async fn default_route(handle: &rtnetlink::Handle, is_ipv6: bool) -> Result<
     question.header.address_family = family;
     question.header.destination_prefix_length = prefix;
     question.attributes.push(RouteAttribute::Destination(host.into()));
-    let routes: Vec<_> = match handle.route().get(question).execute().try_collect().await {
+    let routes: Vec<_> = match handle.route().lookup(question)?.execute().try_collect().await {
         Err(rtnetlink::Error::NetlinkError(_)) => return Ok(None),
         routes => routes?,
     };
@@ -125,13 +126,41 @@ pub async fn default_route(handle: &rtnetlink::Handle, is_ipv6: bool) -> Result<
     }))
 }
 
+/// Collects the answers to a dump request, without those of a form that the library does not know. It repeats a dump that
+/// a change has interrupted, so the caller must set a deadline.
+pub async fn whole_dump<T, S>(request: impl Fn() -> S) -> Result<Vec<T>, rtnetlink::Error>
+where
+    S: Stream<Item = Result<T, rtnetlink::Error>>,
+{
+    use rtnetlink::Error::{IncompleteDump, NetlinkError, NetlinkProtoError as Protocol};
+    loop {
+        let known = request().filter(|answer| {
+            std::future::ready(!matches!(
+                answer,
+                Err(Protocol(NetlinkProtoError::MalformedMessage { .. }))
+            ))
+        });
+        match known.try_collect().await {
+            Err(IncompleteDump) => {}
+            // The kernel is still sending the rest of an earlier dump.
+            Err(NetlinkError(refusal)) if refusal.to_io().kind() == io::ErrorKind::ResourceBusy => {}
+            outcome => return outcome,
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
 /// Lists the interfaces. It has a thread of its own, so that it also works inside a runtime.
 pub fn list() -> io::Result<Vec<Link>> {
     let ask = async {
         let (connection, handle, _) = rtnetlink::new_connection()?;
         tokio::spawn(connection);
-        let links: Vec<_> = (handle.link().get().execute().try_collect().await).map_err(io::Error::other)?;
-        let addresses: Vec<_> = (handle.address().get().execute().try_collect().await).map_err(io::Error::other)?;
+        let links = whole_dump(|| handle.link().dump().execute())
+            .await
+            .map_err(io::Error::other)?;
+        let addresses = whole_dump(|| handle.address().dump().execute())
+            .await
+            .map_err(io::Error::other)?;
         let defaults = futures::future::try_join(default_route(&handle, false), default_route(&handle, true));
         let defaults: [_; 2] = defaults.await.map_err(io::Error::other)?.into();
         let convert = |link: &LinkMessage| Link {
@@ -194,6 +223,16 @@ pub fn choose<'a>(links: &'a [Link], name: Option<&str>, is_neighbour: impl Fn(I
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_interrupted_dump_is_repeated() {
+        let attempts = parking_lot::Mutex::new(vec![
+            vec![Ok(1), Ok(2)],
+            vec![Ok(1), Err(rtnetlink::Error::IncompleteDump)],
+        ]);
+        let whole = whole_dump(|| futures::stream::iter(attempts.lock().pop().unwrap())).await;
+        assert_eq!(whole.unwrap(), [1, 2]);
+    }
 
     #[test]
     fn a_server_is_known_by_its_first_card_and_not_by_the_interfaces_of_its_containers() {

@@ -3,7 +3,7 @@
 use crate::backend::Backend;
 use crate::protocol::errno;
 use bytes::Bytes;
-use fuser::{INodeNo, RenameFlags, ReplyXattr, Request};
+use fuser::{FallocateFlags, FileType, INodeNo, Mode, RenameFlags, ReplyXattr, Request, Whence, XattrFlags};
 use holdfast_replicator::write::request::Failure;
 use holdfast_storage::plan::op::{Caller, Fallocate, Op, Refusal, Rename, SetXattr};
 use holdfast_storage::types::Ino;
@@ -25,11 +25,28 @@ pub(crate) fn uid(req: &Request) -> u32 {
     req.uid().unwrap_or(NO_ID)
 }
 
-pub(crate) fn caller(req: &Request, umask: u32) -> Caller {
+pub(crate) fn caller(req: &Request) -> Caller {
+    creator(req, Mode::empty())
+}
+
+pub(crate) fn creator(req: &Request, umask: Mode) -> Caller {
     Caller {
         uid: uid(req),
         gid: req.gid().unwrap_or(NO_ID),
-        umask,
+        umask: umask.bits().into(),
+    }
+}
+
+/// Returns the bits of a mode that stand for this type of file.
+pub(crate) fn type_bits(kind: FileType) -> u32 {
+    match kind {
+        FileType::RegularFile => libc::S_IFREG,
+        FileType::Directory => libc::S_IFDIR,
+        FileType::Symlink => libc::S_IFLNK,
+        FileType::NamedPipe => libc::S_IFIFO,
+        FileType::Socket => libc::S_IFSOCK,
+        FileType::CharDevice => libc::S_IFCHR,
+        FileType::BlockDevice => libc::S_IFBLK,
     }
 }
 
@@ -55,10 +72,10 @@ pub(crate) fn rename_how(flags: RenameFlags) -> Result<Rename, Failure> {
     }
 }
 
-pub(crate) fn fallocate_how(mode: i32) -> Result<Fallocate, Failure> {
+pub(crate) fn fallocate_how(mode: FallocateFlags) -> Result<Fallocate, Failure> {
     const PUNCH: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
     const ZERO_KEEPING: i32 = libc::FALLOC_FL_ZERO_RANGE | libc::FALLOC_FL_KEEP_SIZE;
-    match mode {
+    match mode.bits() {
         0 => Ok(Fallocate::Allocate),
         libc::FALLOC_FL_KEEP_SIZE => Ok(Fallocate::KeepSize),
         PUNCH => Ok(Fallocate::Punch),
@@ -68,8 +85,8 @@ pub(crate) fn fallocate_how(mode: i32) -> Result<Fallocate, Failure> {
     }
 }
 
-pub(crate) fn set_xattr_how(flags: i32) -> Result<SetXattr, Failure> {
-    match flags {
+pub(crate) fn set_xattr_how(flags: XattrFlags) -> Result<SetXattr, Failure> {
+    match flags.bits() {
         0 => Ok(SetXattr::Any),
         libc::XATTR_CREATE => Ok(SetXattr::Create),
         libc::XATTR_REPLACE => Ok(SetXattr::Replace),
@@ -79,17 +96,13 @@ pub(crate) fn set_xattr_how(flags: i32) -> Result<SetXattr, Failure> {
 
 /// Finds the next data or hole. Returns `None` if there is none before the end of the file, or if `offset` lies outside
 /// the file.
-pub(crate) fn seek(backend: &impl Backend, ino: Ino, offset: i64, whence: i32) -> Result<Option<u64>, Failure> {
-    let Ok(offset) = u64::try_from(offset) else {
-        return Ok(None);
-    };
+pub(crate) fn seek(backend: &impl Backend, ino: Ino, offset: u64, whence: Whence) -> Result<Option<u64>, Failure> {
     if offset >= backend.getattr(ino)?.size {
         return Ok(None);
     }
     match whence {
-        libc::SEEK_DATA => backend.seek_data(ino, offset),
-        libc::SEEK_HOLE => backend.seek_hole(ino, offset).map(Some),
-        _ => Err(Refusal::Invalid.into()),
+        Whence::Data => backend.seek_data(ino, offset),
+        Whence::Hole => backend.seek_hole(ino, offset).map(Some),
     }
 }
 

@@ -6,7 +6,7 @@ use crate::cache::access::Access;
 use crate::protocol::attr::{self, GENERATION, TTL, listed_ttl, queried_ttl};
 use crate::protocol::reply::{Refuse, inode, written};
 use crate::protocol::translate::{
-    bytes, caller, create, fallocate_how, ino, rename_how, seek, set_xattr_how, sized, uid,
+    bytes, caller, create, creator, fallocate_how, ino, rename_how, seek, set_xattr_how, sized, type_bits, uid,
 };
 use crate::protocol::xattr;
 use crate::protocol::{class, errno};
@@ -15,11 +15,11 @@ use crate::requests::dispatcher::Dispatcher;
 use crate::traffic::{self, TimedWrite};
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, FileAttr, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, IoctlFlags,
-    KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyBmap,
-    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek,
-    ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxAttr, StatxMask, TimeOrNow,
-    WriteFlags,
+    CopyFileRangeFlags, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, InitFlags,
+    IoctlFlags, KernelConfig, LockOwner, Mode, OpenFlags, Owner, PollEvents, PollNotifier, RenameFlags, ReplyAttr,
+    ReplyBmap, ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
+    ReplyIoctl, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request,
+    SecurityContext, StatxAttr, StatxMask, Whence, WriteFlags, XattrFlags,
 };
 use holdfast_replicator::write::request::{Failure, Scope, Wait};
 use holdfast_storage::plan::op::{Fallocate, Op, Refusal, SetAttr};
@@ -29,7 +29,6 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 use tracing::warn;
 
 /// The most background requests (read-ahead and write-back of mappings) that the kernel may have in flight.
@@ -44,9 +43,6 @@ const PAGE_PLUS: usize = 32;
 const DATABASE_PAGES: [usize; 2] = [8 << 10, 16 << 10];
 
 /// The features that let the kernel cache more and send requests in parallel.
-///
-/// `FUSE_ASYNC_DIO` is left out. With it, the kernel would drop the cached pages under an asynchronous direct write
-/// when it sends the request instead of at the reply, and would keep what was read in between.
 const WANTED: &[InitFlags] = &[
     InitFlags::FUSE_CACHE_SYMLINKS,
     InitFlags::FUSE_DO_READDIRPLUS,
@@ -76,8 +72,8 @@ impl<B: Backend> ActiveFilesystem<B> {
     }
 
     /// Submits a change that creates a file, and opens that file.
-    fn created(&self, reply: ReplyCreate, op: Op, flags: i32) {
-        let access = Access::from_flags(flags);
+    fn created(&self, reply: ReplyCreate, op: Op, flags: OpenFlags) {
+        let access = Access::from_flags(flags.0);
         let creating = matches!(op, Op::CreateUnnamed { .. }).then(|| self.dispatcher.orphans.begin_creation());
         self.dispatcher.change(reply, op, move |dispatcher, outcome, reply| {
             let found = inode(outcome);
@@ -104,6 +100,9 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
                 );
             }
         }
+        // With this default of fuser, the kernel would drop the cached pages under an asynchronous direct write when it
+        // sends the request instead of at the reply, and would keep what was read in between.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         // Both values are in the range that fuser accepts.
         let _ = config.set_max_write(MAX_WRITE as u32);
         let _ = config.set_max_background(MAX_BACKGROUND);
@@ -144,15 +143,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     }
 
     /// Replies with the attributes of `getattr` and the file's creation time.
-    fn statx(
-        &self,
-        _req: &Request,
-        number: INodeNo,
-        _fh: Option<FileHandle>,
-        _flags: u32,
-        _mask: StatxMask,
-        reply: ReplyStatx,
-    ) {
+    fn statx(&self, _req: &Request, number: INodeNo, _fh: Option<FileHandle>, _mask: StatxMask, reply: ReplyStatx) {
         let ino = ino(number);
         let respond = |_: &Arc<Dispatcher<B>>, attr: FileAttr, reply: ReplyStatx| {
             let btime = Some(attr.crtime);
@@ -166,28 +157,27 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         &self,
         _req: &Request,
         number: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: fuser::SetAttr,
         _fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let fuser::SetAttr {
+            uid,
+            gid,
+            size,
+            atime,
+            mtime,
+            ..
+        } = changes;
+        let mode = changes.mode.map(|mode| u32::from(mode.bits()));
         let nothing_set =
             [mode, uid, gid].iter().all(Option::is_none) && size.is_none() && atime.is_none() && mtime.is_none();
         // A request that sets nothing is a chown that keeps the user and group, so it can only be meant to clear the
         // set-id bits.
         let clear_setid = kill_suid_gid || nothing_set;
         let set = SetAttr {
-            mode: mode.map(|mode| mode & 0o7777),
+            mode,
             uid,
             gid,
             size,
@@ -217,19 +207,16 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         rdev: u32,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let kind = if mode & libc::S_IFMT == 0 {
-            libc::S_IFREG
-        } else {
-            mode & libc::S_IFMT
-        };
-        let mode = kind | mode & 0o7777;
-        let op = create(caller(req, umask), parent, name, mode, rdev, Bytes::new());
+        let mode = type_bits(kind) | u32::from(mode.bits());
+        let op = create(creator(req, umask), parent, name, mode, rdev, Bytes::new());
         self.dispatcher.change_entry(reply, op);
     }
 
@@ -238,12 +225,13 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let (caller, name, mode) = (caller(req, umask), bytes(name), libc::S_IFDIR | mode & 0o7777);
+        let (caller, name, mode) = (creator(req, umask), bytes(name), libc::S_IFDIR | u32::from(mode.bits()));
         let parent = ino(parent);
         let rules = self.dispatcher.options.classes.get();
         let named = name.clone();
@@ -274,7 +262,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         let op = Op::Unlink {
             parent: ino(parent),
             name: bytes(name),
-            caller: caller(req, 0),
+            caller: caller(req),
         };
         self.dispatcher.change_only(reply, op);
     }
@@ -283,14 +271,23 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         let op = Op::Rmdir {
             parent: ino(parent),
             name: bytes(name),
-            caller: caller(req, 0),
+            caller: caller(req),
         };
         self.dispatcher.change_only(reply, op);
     }
 
-    fn symlink(&self, req: &Request, parent: INodeNo, name: &OsStr, target: &Path, _owner: Owner, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        _owner: Owner,
+        _labels: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let target = bytes(target.as_os_str());
-        let op = create(caller(req, 0), parent, name, libc::S_IFLNK | 0o777, 0, target);
+        let op = create(caller(req), parent, name, libc::S_IFLNK | 0o777, 0, target);
         self.dispatcher.change_entry(reply, op);
     }
 
@@ -311,7 +308,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
             to: ino(newparent),
             to_name: bytes(newname),
             how,
-            caller: caller(req, 0),
+            caller: caller(req),
         });
         self.change_or_refuse(reply, op);
     }
@@ -367,15 +364,16 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _kill_suid_gid: bool,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        let mode = libc::S_IFREG | mode & 0o7777;
-        let op = create(caller(req, umask), parent, name, mode, 0, Bytes::new());
+        let mode = libc::S_IFREG | u32::from(mode.bits());
+        let op = create(creator(req, umask), parent, name, mode, 0, Bytes::new());
         self.created(reply, op, flags);
     }
 
@@ -383,17 +381,18 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         &self,
         req: &Request,
         parent: INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _kill_suid_gid: bool,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let op = Op::CreateUnnamed {
             parent: ino(parent),
-            mode,
-            caller: caller(req, umask),
+            mode: libc::S_IFREG | u32::from(mode.bits()),
+            caller: creator(req, umask),
         };
         self.created(reply, op, flags);
     }
@@ -550,7 +549,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
             for (attr, entry) in found {
                 let name = OsStr::from_bytes(&entry.name);
                 let ttl = dispatcher.open_files.deletions.name_ttl(entry.ino, listed_ttl(&attr));
-                if reply.add(attr.ino, entry.offset, name, &ttl, &attr, GENERATION) {
+                if reply.add(entry.offset, name, &ttl, &attr, GENERATION) {
                     break;
                 }
             }
@@ -571,13 +570,14 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         number: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
         let op = match class::Attribute::named(name.as_bytes()) {
             // Every file already has a class.
-            Some(_) if flags & libc::XATTR_CREATE != 0 => Err(Refusal::Exists.into()),
+            Some(_) if flags.contains(XattrFlags::XATTR_CREATE) => Err(Refusal::Exists.into()),
             Some(own) => own.set(uid(req), ino(number), Some(value)),
             None => xattr::supported(name.as_bytes())
                 .and_then(|()| set_xattr_how(flags))
@@ -586,7 +586,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
                     name: bytes(name),
                     value: Bytes::copy_from_slice(value),
                     how,
-                    caller: caller(req, 0),
+                    caller: caller(req),
                 }),
         };
         self.change_or_refuse(reply, op);
@@ -635,7 +635,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let how = match fallocate_how(mode) {
@@ -659,14 +659,12 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         }
     }
 
-    fn lseek(&self, _req: &Request, number: INodeNo, _fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+    fn lseek(&self, _req: &Request, number: INodeNo, _fh: FileHandle, offset: u64, whence: Whence, reply: ReplyLseek) {
         let ino = ino(number);
         let find = move |dispatcher: &Arc<Dispatcher<B>>| seek(&*dispatcher.backend, ino, offset, whence);
-        self.dispatcher.query(reply, find, |_, found, reply| {
-            match found.and_then(|at| i64::try_from(at).ok()) {
-                Some(at) => reply.offset(at),
-                None => reply.error(errno::NOTHING_FURTHER),
-            }
+        self.dispatcher.query(reply, find, |_, found, reply| match found {
+            Some(at) => reply.offset(at),
+            None => reply.error(errno::NOTHING_FURTHER),
         });
     }
 
@@ -681,7 +679,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _offset_out: u64,
         _len: u64,
         _flags: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         // The kernel reads and writes instead.
         reply.error(errno::LEFT_TO_KERNEL);
@@ -710,9 +708,8 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _req: &Request,
         _ino: INodeNo,
         _fh: FileHandle,
-        _ph: PollNotifier,
         _events: PollEvents,
-        _flags: PollFlags,
+        _notifier: Option<PollNotifier>,
         reply: ReplyPoll,
     ) {
         // Files are always ready, and after this reply the kernel reports that without asking.

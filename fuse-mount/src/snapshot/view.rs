@@ -8,12 +8,11 @@ use crate::protocol::{class, errno, xattr};
 use bytes::Bytes;
 use fuser::{
     Errno, FileAttr, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags,
-    ReplyAttr, ReplyData, ReplyDirectory, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyXattr, Request,
+    ReplyAttr, ReplyData, ReplyDirectory, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyXattr, Request, Whence,
 };
 use holdfast_replicator::write::request::Failure;
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::meta::record::Inode;
-use holdfast_storage::plan::op::Refusal;
 use holdfast_storage::snapshot::RealSnapshot;
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::Ino;
@@ -91,17 +90,15 @@ impl View {
         xattr::get(&self.snapshot.xattrs(ino(number)).map_err(failure)?, name)
     }
 
-    fn seek(&self, number: INodeNo, offset: i64, whence: i32) -> Result<i64, Errno> {
-        let size = self.inode(number).map_err(errno::of)?.size;
-        let offset = u64::try_from(offset).ok().filter(|offset| *offset < size);
-        let offset = offset.ok_or(errno::NOTHING_FURTHER)?;
+    fn seek(&self, number: INodeNo, offset: u64, whence: Whence) -> Result<u64, Errno> {
+        if offset >= self.inode(number).map_err(errno::of)?.size {
+            return Err(errno::NOTHING_FURTHER);
+        }
         let found = match whence {
-            libc::SEEK_DATA => self.snapshot.seek_data(ino(number), offset),
-            libc::SEEK_HOLE => self.snapshot.seek_hole(ino(number), offset).map(Some),
-            _ => Err(Refusal::Invalid.into()),
+            Whence::Data => self.snapshot.seek_data(ino(number), offset),
+            Whence::Hole => self.snapshot.seek_hole(ino(number), offset).map(Some),
         };
-        let found = found.map_err(failure).map_err(errno::of)?;
-        found.and_then(|at| at.try_into().ok()).ok_or(errno::NOTHING_FURTHER)
+        found.map_err(failure).map_err(errno::of)?.ok_or(errno::NOTHING_FURTHER)
     }
 }
 
@@ -188,7 +185,7 @@ impl Filesystem for View {
         }
     }
 
-    fn lseek(&self, _req: &Request, number: INodeNo, _fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+    fn lseek(&self, _req: &Request, number: INodeNo, _fh: FileHandle, offset: u64, whence: Whence, reply: ReplyLseek) {
         match self.seek(number, offset, whence) {
             Ok(at) => reply.offset(at),
             Err(errno) => reply.error(errno),

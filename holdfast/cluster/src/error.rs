@@ -84,11 +84,10 @@ pub enum Error {
     },
     /// The target has an unfinished import from another source.
     #[error(
-        "an import from {from} into {} is unfinished. Finish it with --final, or choose another directory with \
-         --into. If {from} was the wrong source or has moved, run `setfattr -x trusted.holdfast.import {}`, \
+        "an import from {from} into {path} is unfinished. Finish it with --final, or choose another directory with \
+         --into. If {from} was the wrong source or has moved, run `setfattr -x trusted.holdfast.import {path}`, \
          empty the directory and import again",
-        escape::path(into),
-        escape::path(into)
+        path = escape::path(into)
     )]
     Begun { into: PathBuf, from: String },
     #[error("creating the certificate of {name:?}")]

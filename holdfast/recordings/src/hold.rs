@@ -83,11 +83,10 @@ pub(crate) fn of_mark(volume: &impl Volume, id: RecordingId) -> Result<Option<Le
 
 /// Always returns true, except when a test has inserted the bug of ignoring holds.
 fn are_holds_honored() -> bool {
-    #[cfg(test)]
-    if crate::model::Mutation::IgnoreHolds.is_on() {
-        return false;
+    cfg_select! {
+        test => !crate::model::Mutation::IgnoreHolds.is_on(),
+        _ => true,
     }
-    true
 }
 
 /// Returns true if the copy is under a legal hold.

@@ -66,7 +66,7 @@ impl KnownNames<'_> {
             Source::Entries => (&copy.index_entry, None),
             Source::Objects => (
                 &copy.object,
-                Some(hash).filter(|_| !archive::holds(&self.archive.known, copy)),
+                (!archive::holds(&self.archive.known, copy)).then_some(hash),
             ),
         };
         self.is_in_round(name).then(|| self.digest(name, hash))

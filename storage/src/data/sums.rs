@@ -93,7 +93,7 @@ impl Group {
 
     pub(crate) fn decode(value: &[u8]) -> Self {
         let mut decoded = Self::empty();
-        for (sum, stored) in decoded.0.iter_mut().zip(value.chunks_exact(LEN)) {
+        for (sum, stored) in decoded.0.iter_mut().zip(value.as_chunks::<LEN>().0.iter()) {
             sum.copy_from_slice(stored);
         }
         decoded
@@ -156,9 +156,11 @@ pub fn next(meta: &impl Meta, ino: Ino, block: u64) -> Result<Option<u64>, Store
         };
         let first = group * GROUP;
         let used = value
-            .chunks_exact(LEN)
+            .as_chunks::<LEN>()
+            .0
+            .iter()
             .zip(first..)
-            .find(|(sum, number)| *sum != HOLE && *number >= block);
+            .find(|(sum, number)| **sum != HOLE && *number >= block);
         found = used.map(|(_, number)| number);
         found.is_none()
     })?;
@@ -361,7 +363,7 @@ mod tests {
             blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
             let bytes = &mut bytes[begin..];
             bytes[blank.0.min(len)..(blank.0 + blank.1).min(len)].fill(0);
-            let each = bytes.chunks_exact(BLOCK as usize).map(|block| blake3::hash(block).as_bytes()[..LEN].to_vec());
+            let each = bytes.as_chunks::<{ BLOCK as usize }>().0.iter().map(|block| blake3::hash(block).as_bytes()[..LEN].to_vec());
             prop_assert_eq!(of_each(bytes).map(Vec::from).collect::<Vec<_>>(), each.collect::<Vec<_>>());
         }
     }

@@ -177,7 +177,7 @@ impl Overlay {
         // The subtraction saturates, because another thread may have reset the counter in `forget_pending`.
         let _ = self
             .pending_bytes
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |now| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |now| {
                 Some(now.saturating_sub(bytes))
             });
     }

@@ -89,8 +89,7 @@ pub fn may_copy_over(own: u64, source: u64) -> bool {
 /// obsolete.
 pub fn succeeds(meta: &impl Meta) -> Result<Vec<u64>, StoreError> {
     let told = meta.get(&key::own(key::SUCCEEDS))?.unwrap_or_default();
-    let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
-    Ok(told.chunks_exact(8).map(number).collect())
+    Ok(told.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect())
 }
 
 /// Calls `each` for every replicated key from `from` (inclusive) to `to` (exclusive; empty means no limit). If `each`

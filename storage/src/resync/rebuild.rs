@@ -69,7 +69,10 @@ fn of_file<D: Disk>(disk: &D, file: &Arc<D::File>, ino: Ino, meta: &impl Meta) -
 /// source, so the block is fetched again.
 fn of_group(read: &mut Io<impl DiskFile>, is_read: bool) -> Group {
     let mut sums = Group::empty();
-    let blocks = sums.0.iter_mut().zip(read.buffer.chunks_exact_mut(BLOCK as usize));
+    let blocks = sums
+        .0
+        .iter_mut()
+        .zip(read.buffer.as_chunks_mut::<{ BLOCK as usize }>().0.iter_mut());
     for ((sum, block), at) in blocks.zip(0..) {
         if !is_read {
             match read.file.read_at(block, read.offset + at * BLOCK) {

@@ -202,7 +202,13 @@ impl<D: Disk, M: Meta> Source<D, M> {
         // Read each block with direct I/O. Through the page cache, one bad block can make its intact neighbours fail
         // too.
         let mut one = AlignedBuf::zeroed(BLOCK as usize);
-        for (at, block) in buffer.chunks_exact_mut(BLOCK as usize).enumerate().take(sums.len()) {
+        for (at, block) in buffer
+            .as_chunks_mut::<{ BLOCK as usize }>()
+            .0
+            .iter_mut()
+            .enumerate()
+            .take(sums.len())
+        {
             let number = first + at as u64;
             if unreadable.contains(&at) {
                 continue;
@@ -249,7 +255,7 @@ pub(super) fn has_bytes(sum: Sum) -> bool {
 
 fn pack(ino: Ino, first: u64, sums: Vec<Sum>, buffer: &[u8]) -> Blocks {
     let mut data = BytesMut::with_capacity(buffer.len());
-    for (sum, block) in sums.iter().zip(buffer.chunks_exact(BLOCK as usize)) {
+    for (sum, block) in sums.iter().zip(buffer.as_chunks::<{ BLOCK as usize }>().0.iter()) {
         if has_bytes(*sum) {
             data.extend_from_slice(block);
         }

@@ -342,7 +342,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
     pub fn put(&mut self, blocks: &Blocks) -> Result<(), StoreError> {
         // Verify before writing, so that the stored checksums never describe data that the files do not hold.
         verify(blocks)?;
-        let mut data = blocks.data.chunks_exact(BLOCK as usize);
+        let mut data = blocks.data.as_chunks::<{ BLOCK as usize }>().0.iter();
         let mut changes = Vec::new();
         let mut run: Option<(u64, Vec<u8>)> = None;
         for (sum, block) in blocks.sums.iter().zip(blocks.first..) {

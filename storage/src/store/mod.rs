@@ -401,7 +401,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         let mut blocks = sums
             .iter()
             .zip(found)
-            .zip(buffer.chunks_exact_mut(BLOCK as usize))
+            .zip(buffer.as_chunks_mut::<{ BLOCK as usize }>().0.iter_mut())
             .zip(range);
         Ok(blocks.find_map(|(((sum, found), block), number)| {
             if *sum == sums::HOLE {
@@ -465,7 +465,11 @@ impl<D: Disk, M: Meta> Store<D, M> {
         };
         match read {
             Err(error) if error.is_unreadable() => {
-                let blocks = buffer.chunks_exact_mut(BLOCK as usize).zip(from / BLOCK..);
+                let blocks = buffer
+                    .as_chunks_mut::<{ BLOCK as usize }>()
+                    .0
+                    .iter_mut()
+                    .zip(from / BLOCK..);
                 // Find the unreadable block by reading one block at a time. All may be readable this time.
                 Ok(blocks
                     .filter_map(|(block, number)| self.data.read(ino, block, number * BLOCK).err().map(|_| number))

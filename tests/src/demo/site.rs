@@ -107,13 +107,13 @@ impl<'a> Site<'a> {
             .map(|number| Account::new(format!("{prefix}{number}")))
             .collect();
         self.add_subscribers(&accounts)?;
-        let line = |pair: &[Account]| {
+        let line = |pair: &[Account; 2]| {
             Ok(Line {
                 caller: self.phones.register(pair[0].clone())?,
                 callee: self.phones.register(pair[1].clone())?,
             })
         };
-        accounts.chunks_exact(2).map(line).collect()
+        accounts.as_chunks::<2>().0.iter().map(line).collect()
     }
 
     /// Sets up `count` calls between new subscribers, and waits until all have audio in both directions.

@@ -20,10 +20,14 @@ fn shake_hands(mut phone: TcpStream, pbx: &mut TcpStream) -> StreamOwned<ClientC
     );
     roots.add(made.cert.der().clone()).unwrap();
     let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-    let server = ServerConfig::builder()
+    let server = ServerConfig::builder_with_provider(holdfast_config::tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_no_client_auth()
         .with_single_cert(vec![made.cert.der().clone()], key.into());
-    let client = ClientConfig::builder()
+    let client = ClientConfig::builder_with_provider(holdfast_config::tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
     let mut client = ClientConnection::new(Arc::new(client), "pbx".try_into().unwrap()).unwrap();

@@ -11,7 +11,9 @@
 use std::net::IpAddr;
 
 pub(super) use holdfast_system::interfaces::address_of;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, CacheInfo};
+use rtnetlink::packet_route::address::{
+    AddressAttribute, AddressCacheInfo, AddressFlags, AddressHeaderFlags, AddressMessage,
+};
 use tracing::{info, warn};
 
 use super::{Netlink, command, list, with_deadline};
@@ -39,11 +41,7 @@ impl Netlink {
     /// An instance for a peer has a narrower scope, so the kernel puts it before the node's own addresses. A route of
     /// that scope takes the instance as its source if the peer is the route's gateway, or if the route has no gateway.
     async fn put_instance(&self, index: u32, peer: Option<IpAddr>) -> Result<()> {
-        let mut request = self
-            .handle
-            .address()
-            .add(index, self.vip, host_prefix(self.vip))
-            .replace();
+        let mut request = self.handle.address().replace_ip(index, self.vip, host_prefix(self.vip));
         if let Some(peer) = peer {
             let message = request.message_mut();
             message.header.scope = self.scope(self.vip).into();
@@ -52,9 +50,9 @@ impl Netlink {
         let attributes = &mut request.message_mut().attributes;
         // Duplicate address detection is turned off, because it would hold an IPv6 address back for a second or more.
         attributes.push(AddressAttribute::Flags(
-            AddressFlags::Noprefixroute | AddressFlags::Nodad,
+            AddressFlags::NoPrefixRoute | AddressFlags::NoDad,
         ));
-        let mut lifetime = CacheInfo::default();
+        let mut lifetime = AddressCacheInfo::default();
         lifetime.ifa_valid = self.valid_s;
         // An IPv6 VIP is deprecated from the start. The kernel then chooses it as the source only if a route names it,
         // as this agent's routes do.
@@ -121,7 +119,7 @@ impl Netlink {
     }
 
     pub(super) async fn addresses(&self) -> Result<Vec<AddressMessage>> {
-        list("listing the addresses", self.handle.address().get().execute()).await
+        list("listing the addresses", || self.handle.address().dump().execute()).await
     }
 
     /// Prepares the removal of an instance that somebody else has added. The node's own addresses and routes may depend

@@ -85,7 +85,7 @@ impl Netlink {
     }
 
     pub(super) async fn links(&self) -> Result<Vec<LinkMessage>> {
-        list("listing the interfaces", self.handle.link().get().execute()).await
+        list("listing the interfaces", || self.handle.link().dump().execute()).await
     }
 
     /// Chooses the VIP's interface among `links`. Unless the configuration names one, it is the interface with an
@@ -159,7 +159,7 @@ fn attachment(links: &[LinkMessage], carrier: Carrier<'_>) -> Option<Attachment>
         },
         ports: carrier.ports,
         manages_routes: flags.contains(LinkFlags::Up)
-            && !flags.intersects(LinkFlags::Loopback | LinkFlags::Noarp)
+            && !flags.intersects(LinkFlags::Loopback | LinkFlags::NoArp)
             && controller_of(link).is_none(),
         own_macs: links.iter().filter_map(mac_of).collect(),
     })

@@ -3,11 +3,12 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use futures::TryStreamExt as _;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteType};
 
 use super::address::host_prefix;
 use super::route::{has_gateway, output_interface};
-use super::{Netlink, list};
+use super::{Netlink, with_deadline};
 use crate::error::{Error, Result};
 
 impl Netlink {
@@ -67,7 +68,15 @@ impl Netlink {
             request.header.source_prefix_length = host_prefix(from);
             request.attributes.push(RouteAttribute::Source(from.into()));
         }
-        match list("looking up a route", self.handle.route().get(request).execute()).await {
+        let answers = async {
+            self.handle
+                .route()
+                .lookup(request)?
+                .execute()
+                .try_collect::<Vec<_>>()
+                .await
+        };
+        match with_deadline("looking up a route", answers).await {
             Ok(mut routes) => Ok(routes.pop().ok_or_else(|| std::io::ErrorKind::NotFound.into())),
             Err(error) if error.is_shortage() => Err(error),
             Err(Error::Netlink {

@@ -18,8 +18,8 @@ use std::future::Future;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use futures::TryStreamExt;
 use holdfast_config::Vip;
+use holdfast_system::interfaces::whole_dump;
 use tokio::sync::watch;
 
 pub(crate) use self::listing::{GatewayRoute, static_gateway_routes};
@@ -119,9 +119,9 @@ async fn with_deadline<T>(
 }
 
 /// Runs a dump request like `with_deadline`, and collects all its answers.
-async fn list<T>(
-    doing: &'static str,
-    stream: impl futures::Stream<Item = std::result::Result<T, rtnetlink::Error>>,
-) -> Result<Vec<T>> {
-    with_deadline(doing, stream.try_collect()).await
+async fn list<T, S>(doing: &'static str, request: impl Fn() -> S) -> Result<Vec<T>>
+where
+    S: futures::Stream<Item = std::result::Result<T, rtnetlink::Error>>,
+{
+    with_deadline(doing, whole_dump(request)).await
 }

@@ -36,12 +36,12 @@ pub(crate) fn monitor(vips: Vec<IpAddr>, changed: impl Fn(Change) + Send + 'stat
     let (connection, _, mut messages) = rtnetlink::new_multicast_connection(&groups).map_err(Error::NetlinkSocket)?;
     tokio::spawn(connection);
     tokio::spawn(async move {
-        while let Some((first, _)) = messages.next().await {
+        while let Some(Ok((first, _))) = messages.next().await {
             let Some(mut change) = classify(&vips, &first.payload) else {
                 continue;
             };
             tokio::time::sleep(BURST).await;
-            while let Some(Some((next, _))) = messages.next().now_or_never() {
+            while let Some(Some(Ok((next, _)))) = messages.next().now_or_never() {
                 change = change.max(classify(&vips, &next.payload).unwrap_or(change));
             }
             changed(change);

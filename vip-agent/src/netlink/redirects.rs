@@ -49,7 +49,10 @@ impl Netlink {
 
     /// Returns the entry of the routing table that applies to the VIP, without the effect of any redirect.
     async fn matching_route(&self) -> Result<Option<RouteMessage>> {
-        self.route_to_vip(RouteFlags::FibMatch | RouteFlags::LookupTable).await
+        // In IPv6, the answer always names the table, and the flag for that is not valid.
+        let mut flags = RouteFlags::FibMatch;
+        flags.set(RouteFlags::LookupTable, self.vip.is_ipv4());
+        self.route_to_vip(flags).await
     }
 
     /// Returns `None` if the VIP is unreachable or on this node.

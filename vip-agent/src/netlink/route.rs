@@ -6,7 +6,8 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteNextHopFlags, RouteProtocol, RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteNextHop, RouteNextHopAttribute, RouteNextHopFlags,
+    RouteProtocol, RouteType,
 };
 
 use super::Attachment;
@@ -39,7 +40,7 @@ pub(super) fn source(route: &RouteMessage) -> Option<IpAddr> {
 pub(super) fn gateways(attributes: &[RouteAttribute]) -> Vec<IpAddr> {
     let of = |attribute: &RouteAttribute| match attribute {
         RouteAttribute::Gateway(address) => Vec::from_iter(ip_of(address)),
-        RouteAttribute::MultiPath(hops) => hops.iter().flat_map(|hop| gateways(&hop.attributes)).collect(),
+        RouteAttribute::MultiPath(hops) => hops.iter().flat_map(|hop| gateways(&plain_form(hop))).collect(),
         _ => Vec::new(),
     };
     attributes.iter().flat_map(of).collect()
@@ -71,7 +72,7 @@ pub(super) fn is_ours(route: &RouteMessage) -> bool {
 pub(super) fn is_direct(route: &RouteMessage, link: &Attachment) -> bool {
     let is_usable = |index: u32| {
         let is_connected = route.header.protocol == RouteProtocol::Kernel;
-        let has_link = !route.header.flags.contains(RouteFlags::Linkdown);
+        let has_link = !route.header.flags.contains(RouteFlags::LinkDown);
         index == link.interface.index || (is_connected && has_link && !link.ports.contains(&index))
     };
     route.header.kind == RouteType::Unicast && !has_gateway(route) && output_interface(route).is_some_and(is_usable)
@@ -124,7 +125,7 @@ pub(super) fn own_copy(route: &RouteMessage) -> RouteMessage {
     let mut copy = RouteMessage::default();
     copy.header = route.header.clone();
     copy.header.protocol = RouteProtocol::Other(PROTOCOL);
-    copy.header.flags &= RouteFlags::Onlink;
+    copy.header.flags &= RouteFlags::OnLink;
     let attributes = route
         .attributes
         .iter()
@@ -154,22 +155,29 @@ fn addable_form(attribute: &RouteAttribute) -> RouteAttribute {
     if let RouteAttribute::MultiPath(hops) = &mut attribute {
         hops.retain(|hop| !hop.flags.contains(RouteNextHopFlags::Dead));
         for hop in hops {
-            hop.flags &= RouteNextHopFlags::Onlink;
+            hop.flags &= RouteNextHopFlags::OnLink;
             hop.attributes
-                .retain(|attribute| !matches!(attribute, RouteAttribute::Realm(_)));
+                .retain(|attribute| !matches!(attribute, RouteNextHopAttribute::Realm(_)));
         }
     }
     attribute
+}
+
+/// Returns the interface and the gateway of a next hop, as the attributes of a route with only that hop.
+pub(super) fn plain_form(hop: &RouteNextHop) -> Vec<RouteAttribute> {
+    let gateway = hop.attributes.iter().filter_map(|attribute| match attribute {
+        RouteNextHopAttribute::Gateway(address) => Some(RouteAttribute::Gateway(address.clone())),
+        RouteNextHopAttribute::Via(via) => Some(RouteAttribute::Via(via.clone())),
+        _ => None,
+    });
+    gateway.chain([RouteAttribute::Oif(hop.interface_index)]).collect()
 }
 
 /// Turns a list of one next hop into the attributes of a plain route, because the kernel makes no difference between
 /// the two.
 fn flatten_single_hop(attribute: RouteAttribute) -> Vec<RouteAttribute> {
     match attribute {
-        RouteAttribute::MultiPath(hops) if hops.len() == 1 => hops
-            .into_iter()
-            .flat_map(|hop| std::iter::once(RouteAttribute::Oif(hop.interface_index)).chain(hop.attributes))
-            .collect(),
+        RouteAttribute::MultiPath(hops) if hops.len() == 1 => hops.iter().flat_map(plain_form).collect(),
         other => vec![other],
     }
 }

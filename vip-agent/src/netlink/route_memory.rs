@@ -94,7 +94,7 @@ impl RouteMemory {
             return Ok(earlier.cloned());
         }
         let own = listed.iter().filter(|route| is_static_on(route, interface));
-        let routes: Vec<Vec<u8>> = own.map(encode).collect();
+        let routes: Vec<Vec<u8>> = own.filter_map(encode).collect();
         Ok((!routes.is_empty()).then_some(Note { vips: before, routes }))
     }
 }
@@ -121,7 +121,7 @@ impl Netlink {
         for mut route in routes.iter().filter_map(|bytes| RouteMessage::parse(&bytes[..]).ok()) {
             // The gateway's network is known only while the interface has an address in it.
             route.header.flags = if has_gateway(&route) {
-                RouteFlags::Onlink
+                RouteFlags::OnLink
             } else {
                 RouteFlags::empty()
             };
@@ -149,14 +149,14 @@ fn is_static_on(route: &RouteMessage, interface: &Interface) -> bool {
 
 /// Returns the route as a netlink message. The source address is left out, because it could only be a VIP. The agent's
 /// copy of the route names that VIP (see `source.rs`).
-fn encode(route: &RouteMessage) -> Vec<u8> {
+fn encode(route: &RouteMessage) -> Option<Vec<u8>> {
     let mut route = route.clone();
     route
         .attributes
         .retain(|attribute| is_copied_attribute(attribute) || matches!(attribute, RouteAttribute::Table(_)));
-    let mut bytes = vec![0; route.buffer_len()];
-    route.emit(&mut bytes);
-    bytes
+    let mut bytes = Vec::new();
+    route.emit(&mut bytes).ok()?;
+    Some(bytes)
 }
 
 #[cfg(test)]

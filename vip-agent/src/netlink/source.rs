@@ -61,15 +61,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use futures::StreamExt as _;
 use holdfast_config::same_network;
-use rtnetlink::IpVersion;
-use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST};
+use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::{
-    RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteRealm, RouteScope, RouteType,
+    RouteAttribute, RouteFlags, RouteMessage, RouteNextHopAttribute, RouteProtocol, RouteRealm, RouteScope, RouteType,
 };
 use rtnetlink::packet_route::rule::{RuleAttribute, RuleFlags};
-use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use tracing::warn;
 
 use super::address::{address_of, host_prefix};
@@ -193,7 +191,7 @@ impl Netlink {
     /// in the VIP's network instead, and any other route gets no source.
     async fn protect_route(&self, route: &RouteMessage) -> Result<()> {
         let mut replacement = route.clone();
-        replacement.header.flags &= RouteFlags::Onlink;
+        replacement.header.flags &= RouteFlags::OnLink;
         replacement
             .attributes
             .retain(|attribute| !matches!(attribute, RouteAttribute::PrefSource(_)));
@@ -360,13 +358,14 @@ impl Netlink {
         let destination = realm(position.unwrap_or(0));
         let realm = source(&copy)
             .filter(IpAddr::is_ipv4)
-            .map(|_| RouteAttribute::Realm(RouteRealm { source: 0, destination }));
+            .map(|_| RouteRealm::new(0, destination));
         for attribute in &mut copy.attributes {
             if let RouteAttribute::MultiPath(hops) = attribute {
-                hops.iter_mut().for_each(|hop| hop.attributes.extend(realm.clone()));
+                hops.iter_mut()
+                    .for_each(|hop| hop.attributes.extend(realm.map(RouteNextHopAttribute::Realm)));
             }
         }
-        copy.attributes.extend(realm);
+        copy.attributes.extend(realm.map(RouteAttribute::Realm));
         copy
     }
 
@@ -423,15 +422,12 @@ impl Netlink {
             return None;
         }
         let mut route = RouteMessage::default();
-        route.header = RouteHeader {
-            address_family: self.family(),
-            destination_prefix_length: self.prefix,
-            table: MAIN as u8,
-            protocol: RouteProtocol::Other(PROTOCOL),
-            scope: RouteScope::Link,
-            kind: RouteType::Unicast,
-            ..RouteHeader::default()
-        };
+        route.header.address_family = self.family();
+        route.header.destination_prefix_length = self.prefix;
+        route.header.table = MAIN as u8;
+        route.header.protocol = RouteProtocol::Other(PROTOCOL);
+        route.header.scope = RouteScope::Link;
+        route.header.kind = RouteType::Unicast;
         route.attributes = vec![
             RouteAttribute::Destination(bounds(self.vip, self.prefix).0.into()),
             RouteAttribute::Oif(link.interface.index),
@@ -442,12 +438,8 @@ impl Netlink {
     /// Returns the tables that can choose a source address. A policy rule for certain sources or for forwarded packets
     /// does not count, because it applies only once the source has been chosen.
     async fn tables(&self) -> Result<Tables> {
-        let version = if self.vip.is_ipv4() {
-            IpVersion::V4
-        } else {
-            IpVersion::V6
-        };
-        let rules = match list("listing the routing rules", self.handle.rule().get(version).execute()).await {
+        let request = || self.handle.rule().dump().match_family(self.family()).execute();
+        let rules = match list("listing the routing rules", request).await {
             // The kernel has no policy routing.
             Err(error @ Error::Netlink { .. }) if !error.is_shortage() => Vec::new(),
             rules => rules?,
@@ -462,7 +454,7 @@ impl Netlink {
                 match attribute {
                     RuleAttribute::Table(number) => table = number,
                     RuleAttribute::SuppressPrefixLen(length) => suppressed = Some(length),
-                    RuleAttribute::Iifname(name) => applies &= name == "lo",
+                    RuleAttribute::IifName(name) => applies &= name == "lo",
                     _ => {}
                 }
             }
@@ -482,18 +474,8 @@ impl Netlink {
     /// Adds a route before the existing ones with the same key. The kernel does that for a request that has none of the
     /// flags `NLM_F_EXCL`, `NLM_F_REPLACE` and `NLM_F_APPEND`.
     pub(super) async fn put_in_front(&self, copy: RouteMessage) -> Result<()> {
-        let mut handle = self.handle.clone();
-        let request = async move {
-            let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewRoute(copy));
-            request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
-            let mut answers = handle.request(request)?;
-            while let Some(answer) = answers.next().await {
-                if let NetlinkPayload::Error(error) = answer.payload {
-                    return Err(rtnetlink::Error::NetlinkError(error));
-                }
-            }
-            Ok(())
-        };
+        let flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
+        let request = self.handle.route().add(copy).set_flags(flags).execute();
         with_deadline("adding a route for the VIP", request).await
     }
 

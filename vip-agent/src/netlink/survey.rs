@@ -88,7 +88,7 @@ fn route_of(route: &RouteMessage, vip: IpAddr, vip_interfaces: &[u32]) -> Route 
         if let RouteAttribute::MultiPath(hops) = attribute {
             gateways.extend(
                 hops.iter()
-                    .filter_map(|hop| gateway(&hop.attributes, hop.interface_index)),
+                    .filter_map(|hop| gateway(&super::route::plain_form(hop), hop.interface_index)),
             );
         }
     }

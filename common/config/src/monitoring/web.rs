@@ -93,7 +93,7 @@ impl WebTls {
         let own = chain[0].to_vec();
         let key = PrivateKeyDer::from_pem_slice(text::normalize_pem(&read_private("web.key", &self.key)?).as_bytes())
             .map_err(|_| FileError::new("web.key", &self.key, "expected a private key in PEM format"))?;
-        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let config = ServerConfig::builder_with_provider(crate::tls::provider())
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
             .map_err(|error| {

@@ -35,8 +35,8 @@ pub(super) async fn post(webhook: &Webhook, proxy: Option<&str>, event: &Event, 
 
 /// Builds the client and a request without a body. It reads the CA and token files, so it may block.
 fn prepare(webhook: &Webhook, url: Url, proxy: Option<String>) -> anyhow::Result<RequestBuilder> {
-    // The client needs a default TLS provider for the whole process. Installing one fails only if there is one already.
-    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+    // reqwest takes the default provider of the process.
+    holdfast_config::tls::provider();
     // A proxy in the daemon's environment is ignored, because it may be meant only for the archive.
     let mut builder = Client::builder()
         .no_proxy()

@@ -19,7 +19,7 @@ pub fn rfc3339(unix_ms: u64) -> String {
 
 /// Formats a time as `2026-03-01 04:15:00 CET`, in the offset that applied at that time.
 pub fn local(unix_ms: u64) -> String {
-    let time = timestamp(unix_ms).map(|time| time.to_zoned(TimeZone::system()));
+    let time = timestamp(unix_ms).map(|time| time.to_zoned_datetime(TimeZone::system()));
     time.map(|time| time.strftime("%F %T %Z").to_string())
         .unwrap_or_default()
 }

@@ -10,7 +10,7 @@ use holdfast_health::status::view::{Cluster, Node, phases};
 use holdfast_proto::UnitState;
 use holdfast_proto::control::NodeStatus;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
+use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
@@ -41,29 +41,14 @@ pub(super) fn render(monitor: Arc<Monitor>, web_certificate: Option<Vec<u8>>) ->
         monitor,
         web_certificate,
     }));
-    let mut encoded = String::new();
-    text::encode_registry(&mut encoded, &registry).expect("writing to a String cannot fail");
-    to_classic_format(&encoded)
+    encode(&registry)
 }
 
-/// Converts OpenMetrics, which the library writes, to the classic text format, which `promtool` and most other scrapers
-/// expect. Only the classic format has the suffix `_total` in a counter's `HELP` and `TYPE` lines.
-fn to_classic_format(open_metrics: &str) -> String {
-    let mut lines: Vec<String> = Vec::new();
-    for line in open_metrics.lines() {
-        match line
-            .strip_prefix("# TYPE ")
-            .and_then(|rest| rest.strip_suffix(" counter"))
-        {
-            Some(name) => {
-                let help = lines.pop().unwrap_or_default();
-                lines.push(help.replacen(name, &format!("{name}_total"), 1));
-                lines.push(format!("# TYPE {name}_total counter"));
-            }
-            None => lines.push(line.to_owned()),
-        }
-    }
-    lines.join("\n") + "\n"
+/// Writes the classic text format, which `promtool` and most other scrapers expect.
+fn encode(registry: &Registry) -> String {
+    let mut encoded = String::new();
+    prometheus_text::encode(&mut encoded, registry).expect("writing to a String cannot fail");
+    encoded
 }
 
 /// Produces all metrics of one request from the monitor's current state.
@@ -103,10 +88,8 @@ impl Collector for Scrape {
 
 type Labels = Vec<(&'static str, String)>;
 
-/// Builds a set of labels. It escapes the values, because the library does not.
 fn labels<const N: usize>(pairs: [(&'static str, &str); N]) -> Labels {
-    let escape = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-    pairs.iter().map(|(name, value)| (*name, escape(value))).collect()
+    pairs.map(|(name, value)| (name, value.to_owned())).into()
 }
 
 fn sample<const N: usize>(pairs: [(&'static str, &str); N], value: impl Into<f64>) -> (Labels, f64) {
@@ -573,15 +556,10 @@ impl Scrape {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use prometheus_client::metrics::counter::Counter;
+    use prometheus_client::metrics::family::Family;
 
-    #[test]
-    fn a_counter_is_described_with_its_suffix() {
-        let given = "# HELP a_b The a_b.\n# TYPE a_b counter\na_b_total 1\n# HELP c C.\n# TYPE c gauge\nc 2\n";
-        let expected =
-            "# HELP a_b_total The a_b.\n# TYPE a_b_total counter\na_b_total 1\n# HELP c C.\n# TYPE c gauge\nc 2\n";
-        assert_eq!(to_classic_format(given), expected);
-    }
+    use super::*;
 
     #[test]
     fn a_subject_names_a_unit_but_no_file() {
@@ -590,7 +568,16 @@ mod tests {
     }
 
     #[test]
-    fn a_file_name_cannot_end_its_label() {
-        assert_eq!(labels([("subject", "a\"} 1\n\\")])[0].1, r#"a\"} 1\n\\"#);
+    fn a_counter_is_described_with_its_suffix_and_a_file_name_cannot_end_its_label() {
+        let family = Family::<Labels, Counter>::default();
+        family.get_or_create(&labels([("subject", "a\"} 1\n\\")])).inc();
+        let mut registry = Registry::default();
+        registry.register("a", "Help", family);
+        let expected = [
+            "# HELP a_total Help.",
+            "# TYPE a_total counter",
+            r#"a_total{subject="a\"} 1\n\\"} 1"#,
+        ];
+        assert_eq!(Vec::from_iter(encode(&registry).lines()), expected);
     }
 }

@@ -51,9 +51,8 @@ pub(super) struct Client(reqwest::Client);
 
 impl Client {
     pub(super) fn new(settings: &Settings) -> Result<Self, Box<dyn std::error::Error>> {
-        // reqwest needs a default crypto provider for the whole process. Installing it fails only if there is one
-        // already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        // reqwest takes the default provider of the process.
+        holdfast_config::tls::provider();
         let is_plain = (settings.endpoint.as_ref()).is_some_and(|endpoint| endpoint.starts_with("http://"));
         let mut builder = reqwest::Client::builder().http1_only().user_agent("holdfast");
         builder = builder.https_only(!is_plain && !settings.instance_metadata);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use holdfast_config::tls::provider;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -19,9 +20,10 @@ pub(super) fn trusting(trusted: Vec<CertificateDer<'static>>) -> Result<ClientCo
     trusted
         .iter()
         .try_for_each(|certificate| roots.add(certificate.clone()))?;
-    let standard = WebPkiServerVerifier::builder(roots.into()).build()?;
+    let standard = WebPkiServerVerifier::builder_with_provider(roots.into(), provider()).build()?;
     let verifier = Arc::new(Verifier { trusted, standard });
-    Ok(ClientConfig::builder()
+    Ok(ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_no_client_auth())
@@ -73,7 +75,6 @@ mod tests {
 
     #[test]
     fn a_self_signed_certificate_must_be_the_configured_one_and_have_the_name_and_date() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let mut params = rcgen::CertificateParams::new(["s3.test".to_owned()]).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let [own, other] = [(); 2].map(|()| {
@@ -87,7 +88,9 @@ mod tests {
         roots.add(own.clone()).unwrap();
         let verifier = Verifier {
             trusted: vec![own.clone()],
-            standard: WebPkiServerVerifier::builder(roots.into()).build().unwrap(),
+            standard: WebPkiServerVerifier::builder_with_provider(roots.into(), provider())
+                .build()
+                .unwrap(),
         };
         let accepts = |certificate, name: &str, unix_s| {
             let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(unix_s));

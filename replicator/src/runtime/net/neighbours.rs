@@ -29,11 +29,11 @@ async fn remove_unresolved(handle: &rtnetlink::Handle, peer: IpAddr) -> Result<(
         IpAddr::V4(address) => NeighbourAddress::Inet(address),
         IpAddr::V6(address) => NeighbourAddress::Inet6(address),
     });
-    let entries: Vec<NeighbourMessage> = handle.neighbours().get().execute().try_collect().await?;
+    let entries: Vec<NeighbourMessage> = handle.neighbour().dump().execute().try_collect().await?;
     for mut entry in entries {
         if entry.header.state == NeighbourState::Incomplete && entry.attributes.contains(&destination) {
             entry.attributes = vec![destination.clone()];
-            handle.neighbours().del(entry).execute().await?;
+            handle.neighbour().del(entry).execute().await?;
         }
     }
     Ok(())

@@ -32,7 +32,7 @@ impl Tls {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(cert)?.as_bytes()).collect();
         let chain = chain.map_err(|error| failed(cert, &error))?;
         let private = PrivateKeyDer::from_pem_slice(read(key)?.as_bytes()).map_err(|error| failed(key, &error))?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = holdfast_config::tls::provider();
         let server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .and_then(|builder| {
@@ -67,7 +67,7 @@ impl Tls {
 impl Tls {
     /// Returns a placeholder for code that never makes a connection.
     pub(super) fn of_nobody() -> Self {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = holdfast_config::tls::provider();
         let versions = &[&rustls::version::TLS13];
         let server = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
         let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(versions);

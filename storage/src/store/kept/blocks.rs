@@ -141,8 +141,10 @@ pub(crate) fn substitute<D: Disk>(
 ) -> Result<(), StoreError> {
     let set_aside = BlockFile::open(disk, path(ino))?.read(first..first + expected.len() as u64)?;
     let pairs = buffer
-        .chunks_exact_mut(BLOCK as usize)
-        .zip(set_aside.chunks_exact(BLOCK as usize));
+        .as_chunks_mut::<{ BLOCK as usize }>()
+        .0
+        .iter_mut()
+        .zip(set_aside.as_chunks::<{ BLOCK as usize }>().0.iter());
     for ((block, old), sum) in pairs.zip(expected) {
         // Blocks of zeros are never set aside.
         if sums::is_zeros(sum) {

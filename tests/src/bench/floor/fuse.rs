@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 use fuser::{
     Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
     KernelConfig, LockOwner, OpenFlags, Owner, ReplyAttr, ReplyCreate, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite,
-    Request, Session, SessionACL, WriteFlags,
+    Request, SecurityContext, Session, SessionACL, WriteFlags,
 };
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags, open};
@@ -123,6 +123,7 @@ impl Filesystem for Names {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // Without `FUSE_HANDLE_KILLPRIV_V2`, the kernel asks for an extended attribute before every write.
         let _ = config.add_capabilities(InitFlags::FUSE_PARALLEL_DIROPS | InitFlags::FUSE_HANDLE_KILLPRIV_V2);
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         let _ = config.set_max_write(MAX_WRITE);
         Ok(())
     }
@@ -147,11 +148,12 @@ impl Filesystem for Names {
         _req: &Request,
         _parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
-        _flags: i32,
+        _mode: fuser::Mode,
+        _umask: fuser::Mode,
+        _flags: OpenFlags,
         _kill_suid_gid: bool,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let ino = self.known(|known| {

@@ -49,7 +49,7 @@ impl Site {
             pause(Duration::from_secs(1));
             site.guests.run(server, &add).map(Some)
         })?;
-        for pair in accounts.chunks_exact(2) {
+        for pair in accounts.as_chunks::<2>().0 {
             let register = |side: usize| {
                 wait_for("a registration", START_LIMIT, || {
                     site.network.register(pair[side].clone()).map(Some)

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use holdfast_config::tls::provider;
 use holdfast_config::{SipTarget, SipTransport};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -114,7 +114,7 @@ async fn over_tcp(target: &SipTarget) -> io::Result<u16> {
     if target.transport == SipTransport::Tcp {
         return exchange(stream, &request).await;
     }
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
         .dangerous()
@@ -258,7 +258,7 @@ impl ServerCertVerifier for AnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider().signature_verification_algorithms.supported_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }
 
@@ -299,7 +299,7 @@ mod tests {
         let port = socket.local_addr().unwrap().port();
         tokio::spawn(async move {
             let mut buffer = [0; 2048];
-            for number in 0.. {
+            for number in 0..1000 {
                 let (length, client) = socket.recv_from(&mut buffer).await.unwrap();
                 let stray = "SIP/2.0 200 OK\r\nCall-ID: another\r\n\r\n";
                 socket.send_to(stray.as_bytes(), client).await.unwrap();
@@ -336,7 +336,10 @@ mod tests {
             }
             let made = rcgen::generate_simple_self_signed(["pbx.example".to_owned()]).unwrap();
             let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-            let config = ServerConfig::builder().with_no_client_auth();
+            let config = ServerConfig::builder_with_provider(provider())
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_no_client_auth();
             let config = config.with_single_cert(vec![made.cert.der().clone()], key.into());
             let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
             serve(acceptor.accept(stream).await.unwrap(), status).await;

@@ -143,7 +143,7 @@ impl List {
 fn table(snapshots: &[control::Snapshot]) -> String {
     let mut table = Table::new();
     let head = ["NAME", "STATE", "TAKEN", "INDEX", "HOLDS", "PATH"];
-    table.load_preset(presets::NOTHING).set_header(head);
+    table.load_style(presets::NOTHING).set_header(head);
     for snapshot in snapshots {
         let once_taken = |text: String| if snapshot.index > 0 { text } else { "-".to_owned() };
         let path = if is_readable(snapshot) { &snapshot.path } else { "-" };

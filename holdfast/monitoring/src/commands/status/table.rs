@@ -30,7 +30,7 @@ const OPTIONAL: [&str; 5] = ["TERM", "APPLIED", "DURABLE", "COMMITTED", "ADDRESS
 /// Returns the table's lines, beginning with the header.
 pub(super) fn lines(cluster: &Cluster<'_>) -> Vec<String> {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(HEAD);
+    table.load_style(presets::NOTHING).set_header(HEAD);
     table.add_rows(
         cluster
             .nodes

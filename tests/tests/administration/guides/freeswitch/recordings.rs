@@ -30,7 +30,7 @@ pub(super) fn playable_share(directory: &str, packets: &[Packet]) -> f64 {
             continue;
         };
         let declared = u32::from_le_bytes(*file[data + 4..].first_chunk().unwrap()) as usize;
-        for frame in file[data + 8..][..declared].chunks_exact(160 * 4) {
+        for frame in file[data + 8..][..declared].as_chunks::<{ 160 * 4 }>().0 {
             for channel in [0, 2] {
                 missing.remove(&std::array::from_fn(|at| {
                     i16::from_le_bytes(*frame[at * 4 + channel..].first_chunk().unwrap())

@@ -13,8 +13,9 @@ use bollard::models::{
     PortSummary, PortSummaryTypeEnum, RestartPolicy, RestartPolicyNameEnum,
 };
 use bollard::query_parameters::{
-    CreateContainerOptions, EventsOptions, ListContainersOptions, ListImagesOptions, ListVolumesOptions,
-    RemoveContainerOptions, RemoveImageOptions, RemoveVolumeOptions, StopContainerOptions, TagImageOptions,
+    CreateContainerOptions, EventsOptions, InspectImageOptions, ListContainersOptions, ListImagesOptions,
+    ListVolumesOptions, RemoveContainerOptions, RemoveImageOptions, RemoveVolumeOptions, StopContainerOptions,
+    TagImageOptions,
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
 use futures::{Stream, TryStreamExt as _, future};
@@ -144,13 +145,13 @@ async fn perform(docker: &Docker, request: Request, sink: &mpsc::UnboundedSender
             };
             unless_gone(docker.update_container(&id, update).await)?
         }
-        Request::Start(id) => Answer::Done(docker.start_container(&id, None).await?),
+        Request::Start(id) => Answer::Done(docker.start_container(&id, None).await.map(drop)?),
         Request::Stop(id, grace) => {
             let options = StopContainerOptions {
                 t: grace.as_secs().try_into().ok(),
                 signal: None,
             };
-            unless_gone(docker.stop_container(&id, Some(options)).await)?
+            unless_gone(docker.stop_container(&id, Some(options)).await.map(drop))?
         }
         Request::Kill(id) => unless_gone(docker.kill_container(&id, None).await)?,
         Request::Remove(id) => remove(docker, &id, false)
@@ -166,7 +167,7 @@ async fn perform(docker: &Docker, request: Request, sink: &mpsc::UnboundedSender
                     .map(|code| code == 0),
             )
         }
-        Request::Image(name) => match docker.inspect_image(&name).await {
+        Request::Image(name) => match docker.inspect_image(&name, None::<InspectImageOptions>).await {
             Err(error) if status_of(&error) == Some(NOT_FOUND) => Answer::Image(None),
             // Docker before 29.1.2 describes an image whose pull has skipped a layer as empty. Nothing can be told
             // about it.
@@ -278,7 +279,13 @@ async fn remove_image(docker: &Docker, id: &str, names: &[String]) -> Api<()> {
     if list(docker, "ancestor", id).await?.is_empty() {
         for name in names {
             // Somebody may have moved the name meanwhile.
-            if docker.inspect_image(name).await?.id.as_deref() == Some(id) {
+            if docker
+                .inspect_image(name, None::<InspectImageOptions>)
+                .await?
+                .id
+                .as_deref()
+                == Some(id)
+            {
                 info!("removing the old image {name}");
                 docker.remove_image(name, None::<RemoveImageOptions>, None).await?;
             }
