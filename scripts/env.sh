@@ -49,8 +49,8 @@ fi
 # Copies the compiled dependencies, without this project's crates, into another profile directory of cargo.
 copy_dependencies() {
     mkdir --parents "$1"
-    (cd "$programs" && find .fingerprint build deps -mindepth 1 -maxdepth 1 ! -name '*holdfast*' ! -name '*vip[-_]agent*' \
-        \( -type d -o -name '*.d' -o -name 'lib*' \) -exec cp --archive --update --parents --target-directory "$1" {} +)
+    (cd "$programs" && find build -mindepth 1 -maxdepth 1 ! -name 'holdfast*' ! -name 'vip-agent*' \
+        -exec cp --archive --update --parents --target-directory "$1" {} +)
 }
 
 needs_root_and_fuse() {

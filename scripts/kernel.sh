@@ -24,7 +24,7 @@ command -v modprobe >/dev/null || install kmod
 
 if [[ -n ${BINARIES:-} ]]; then
     tests() {
-        find "$BINARIES/deps" -name "$1-*" -type f -executable -printf '%T@ %p\n' | sort --numeric-sort | tail -n1 | cut -d' ' -f2-
+        find "$BINARIES/build" -name "$1-*" -type f -executable -printf '%T@ %p\n' | sort --numeric-sort | tail -n1 | cut -d' ' -f2-
     }
 else
     scripts/build.sh

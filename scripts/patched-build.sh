@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.."
 
 scripts/rocksdb.sh
 # The dependencies that are already compiled are reused.
-mkdir --parents "$programs"/{.fingerprint,build,deps}
+mkdir --parents "$programs/build"
 copy_dependencies "$patched_programs"
 copy=$(mktemp --directory)
 trap 'rm -rf "$copy"' EXIT

@@ -161,9 +161,9 @@ class Suite(unittest.TestCase):
             by_title(programs)
 
     def test_a_build_for_a_named_target_is_refused(self):
-        require_built_in(self.root, [Program("title", self.root, f"{self.root}/debug/deps/all")])
+        require_built_in(self.root, [Program("title", self.root, f"{self.root}/debug/build/all")])
         with self.assertRaisesRegex(UsageError, "build.target"):
-            require_built_in(self.root, [Program("title", self.root, f"{self.root}/x86_64-unknown-linux-gnu/debug/deps/all")])
+            require_built_in(self.root, [Program("title", self.root, f"{self.root}/x86_64-unknown-linux-gnu/debug/build/all")])
 
     def test_an_interruption_keeps_the_verdicts_and_gives_the_running_job_none(self):
         slow = "test -e marker || { touch marker; trap 'exit 0' TERM; sleep 60 & wait; }"

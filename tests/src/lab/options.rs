@@ -90,7 +90,7 @@ pub fn merge(under: &mut toml::Table, over: &toml::Table) {
 }
 
 /// Returns the directory that contains `holdfast` and `vip-agent`. Unless `asked` or the variable `HOLDFAST_BINARIES`
-/// names one, it is the directory of this executable, or its parent for a test binary in `deps`.
+/// names one, it is the directory of this executable, or for a test binary the one that has Cargo's `build`.
 pub fn find_binaries(asked: Option<&Path>) -> Result<PathBuf> {
     let variable = std::env::var_os("HOLDFAST_BINARIES").filter(|value| !value.is_empty());
     let dir = match asked.or(variable.as_ref().map(Path::new)) {
@@ -98,12 +98,9 @@ pub fn find_binaries(asked: Option<&Path>) -> Result<PathBuf> {
         None => {
             let own = std::env::current_exe().context("locating this executable")?;
             let dir = own.parent().context("this executable has no parent directory")?;
-            let in_deps = dir.file_name().is_some_and(|name| name == "deps");
-            if in_deps {
-                dir.parent().unwrap_or(dir).to_owned()
-            } else {
-                dir.to_owned()
-            }
+            // Cargo puts a test binary into `build/PACKAGE/HASH/out`.
+            let build = dir.ancestors().nth(3).filter(|build| build.ends_with("build"));
+            build.and_then(Path::parent).unwrap_or(dir).to_owned()
         }
     };
     for name in ["holdfast", "vip-agent"] {
