@@ -81,6 +81,8 @@ pub struct Facts {
     pub mount_is_scanned: bool,
     /// Writes fail for lack of space.
     pub is_full: bool,
+    /// Writes have waited for their commit so long that a probe may fail for that reason.
+    pub writes_wait: bool,
     /// The previous active node has not handed this role over.
     pub follows_loss: bool,
 }
@@ -121,6 +123,7 @@ impl Facts {
             is_alone: wire.alone,
             mount_is_scanned: wire.mount_is_scanned,
             is_full: wire.is_full,
+            writes_wait: wire.writes_wait,
             follows_loss: wire.follows_loss,
         }
     }

@@ -399,6 +399,7 @@ impl Core {
         let orders = self.orders.current();
         self.pbx.set_limits(Limits {
             vip_missing: !self.address_ready(),
+            writes_wait: self.facts.as_ref().is_some_and(|facts| facts.writes_wait),
             maintenance: orders.intent().suspends_supervision(),
             stopped: orders.intent().forbids_starts(),
             // A stop may wait for an upgrade script of the PBX's vendor only if nothing is urgent: this node stays

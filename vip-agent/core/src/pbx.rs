@@ -45,6 +45,8 @@ pub enum Goal {
 pub(super) struct Limits {
     /// The VIPs are not ready, so the units that need them are left as they are.
     pub(super) vip_missing: bool,
+    /// Writes to the mount wait, which may be why a probe fails.
+    pub(super) writes_wait: bool,
     /// `holdfast maintenance on` is in force, so the units are checked but not restarted.
     pub(super) maintenance: bool,
     /// `holdfast pbx stop` is in force, so no unit starts.
@@ -452,6 +454,7 @@ impl Pbx {
                     dependencies_up: dependencies().all(|unit| unit.state == State::Healthy),
                     dependency_suspect: dependencies().any(UnitTracker::is_suspect),
                     are_dependencies_checked,
+                    writes_wait: self.limits.writes_wait,
                     maintenance: self.limits.maintenance,
                     may_start: !self.limits.stopped && !self.limits.orders_unconfirmed,
                 };
@@ -481,15 +484,16 @@ impl Pbx {
         }
     }
 
-    /// Requests an immediate check of the dependencies of a unit that has crashed, because one of them may be the
-    /// cause. Returns true when all have been checked since the crash, or if there is no uncounted crash.
+    /// Requests an immediate check of the dependencies of a unit that has crashed or begun to fail its probes, because
+    /// one of them may be the cause. Returns true when all have been checked since then, or if there is no such fault.
     fn check_dependencies(&mut self, index: usize) -> bool {
-        let Some(crashed_at) = self.units[index].uncounted_crash_at() else {
+        let unit = &self.units[index];
+        let Some(noticed_at) = unit.uncounted_crash_at().max(unit.failing_since()) else {
             return true;
         };
         let mut are_all_checked = true;
         for dependency in &self.dependencies[index] {
-            are_all_checked &= self.units[*dependency].check_since(crashed_at);
+            are_all_checked &= self.units[*dependency].check_since(noticed_at);
         }
         are_all_checked
     }

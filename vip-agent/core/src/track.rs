@@ -95,6 +95,8 @@ struct Episode {
     last_error: Option<String>,
     /// Consecutive failed checks.
     failures: u32,
+    /// When the first of them was answered.
+    first_failure_at: BootMs,
     /// Since when the probes have failed although the unit has calls.
     overloaded_since: Option<BootMs>,
     /// The unit answers SIP probes with 503 and has calls.

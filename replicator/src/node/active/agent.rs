@@ -110,6 +110,7 @@ impl View {
             boot: self.boot,
             role_epoch: Some(self.role_epoch.number()),
             stalled: self.stalled,
+            writes_wait: self.writes_wait,
             follows_loss: self
                 .failover
                 .as_ref()

@@ -26,7 +26,7 @@ use holdfast_storage::meta::Meta;
 
 /// A longer wait for a commit suspends the role even if `disk_stall_ms` is higher, because probes would soon fail.
 const COMMIT_WAIT_MAX_MS: u64 = 3000;
-/// After this long without a commit, a switchover is not expected to finish.
+/// After this long without a commit, a switchover is not expected to finish, and the PBX's probes may fail.
 const COMMIT_LATE_MS: u64 = 500;
 /// How long after `disk_stall_ms` a peer whose disk shares the stall is sure to have reported it.
 const PEER_REPORT_MS: u64 = 1000;
@@ -50,6 +50,12 @@ pub(in crate::node) struct Stall {
     could_move: bool,
     /// How long this node's disk alone has kept entries from being committed.
     blocked_alone_ms: u64,
+}
+
+impl Stall {
+    pub(in crate::node) fn is_commit_late(&self) -> bool {
+        self.waited_ms >= COMMIT_LATE_MS
+    }
 }
 
 impl<D: Disk, M: Meta> Node<D, M> {
@@ -114,7 +120,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.moves.postpone(self.now.boot_ms + 2 * COMMIT_LATE_MS);
         }
         // The disks of a shared array do not all return at the same moment.
-        if stall.waited_ms >= COMMIT_LATE_MS && is_stalled_here {
+        if stall.is_commit_late() && is_stalled_here {
             self.moves.postpone(self.now.boot_ms + stall_ms);
         }
 

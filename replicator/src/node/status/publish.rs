@@ -128,6 +128,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             role: self.role,
             hold_ms: self.config.hold_ms,
             stalled: self.stall.holds_role,
+            writes_wait: self.stall.is_commit_late(),
             role_epoch: self.epoch,
             term: core.term(),
             leader: self.known_leader(),

@@ -27,6 +27,8 @@ pub struct View {
     pub hold_ms: u64,
     /// True if the role is suspended because the disks stall, although the lease is valid.
     pub stalled: bool,
+    /// True if writes have waited so long for a commit that a probe of the PBX may fail for that reason.
+    pub writes_wait: bool,
     /// The role epoch of the current active role, or of the next one.
     pub role_epoch: RoleEpoch,
     pub term: u64,

@@ -37,6 +37,7 @@ struct Task {
 pub(super) struct Node {
     pub(super) services: Vec<Service>,
     pub(super) maintenance: bool,
+    pub(super) writes_wait: bool,
     /// If set, the PBX hangs while its database does not serve, and for this long afterwards.
     pub(super) reconnect_ms: Option<u64>,
     /// If set, the PBX crashes when it has run for this long while its database does not serve.
@@ -60,6 +61,7 @@ impl Node {
     pub(super) fn new(policies: Vec<Unit>, services: Vec<Service>, latency_ms_max: u64, random: Random) -> Self {
         Self {
             maintenance: false,
+            writes_wait: false,
             reconnect_ms: None,
             crashes_without_database_ms: None,
             events: vec![BTreeSet::new(); services.len()],
@@ -143,6 +145,7 @@ impl Node {
     fn decide(&mut self) {
         self.pbx.set_limits(Limits {
             maintenance: self.maintenance,
+            writes_wait: self.writes_wait,
             ..Limits::default()
         });
         let mut duties = Vec::new();

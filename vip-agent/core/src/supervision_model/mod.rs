@@ -18,13 +18,13 @@ use crate::world::probe;
 
 const DATABASE: usize = 0;
 const PBX: usize = 1;
-const SEEDS: std::ops::Range<u64> = 0..200;
+const SEEDS: std::ops::Range<u64> = 0..240;
 const PROGRAMS_ERROR: &str = "cannot read pbx.conf";
 
 type Verdict = Result<(), String>;
 type Story = fn(&mut Random) -> Verdict;
 
-const STORIES: [Story; 10] = [
+const STORIES: [Story; 12] = [
     an_orderly_exit_moves_nothing,
     orderly_restarts_are_no_faults,
     every_crash_counts,
@@ -35,6 +35,8 @@ const STORIES: [Story; 10] = [
     a_pbx_that_waits_for_its_database_is_not_killed,
     crashes_while_the_database_is_down_count_as_one,
     a_unit_serves_from_the_moment_that_it_answers,
+    fast_probes_blame_no_unit_for_its_database,
+    fast_probes_blame_no_unit_for_the_mount,
 ];
 
 /// SplitMix64.
@@ -263,6 +265,53 @@ fn a_pbx_that_waits_for_its_database_is_not_killed(random: &mut Random) -> Verdi
     node.run(90_000);
     require(node.is_healthy(), "the units did not come back")?;
     require(node.services[PBX].kills == 0, "the PBX was killed for its database")
+}
+
+/// Returns a node that has started, and whose PBX has Kamailio's timers.
+fn node_with_fast_probes(random: &mut Random) -> Result<Node, String> {
+    let fast = Unit {
+        health_every: Duration::from_millis(500),
+        health_timeout: Duration::from_millis(900),
+        ..policy("pbx", 1)
+    };
+    let services = [1500, 1500].map(|start_ms_max| Service::new(random, Restart::No, start_ms_max));
+    let policies = vec![policy("database", 1), fast];
+    let mut node = Node::new(policies, services.into(), 20, Random(random.next()));
+    start(&mut node, random)?;
+    Ok(node)
+}
+
+fn fast_probes_blame_no_unit_for_its_database(random: &mut Random) -> Verdict {
+    let mut node = node_with_fast_probes(random)?;
+    node.reconnect_ms = Some(0);
+    node.services[DATABASE].is_frozen = true;
+    node.run(60_000);
+    require(node.is_healthy(), "the units did not come back")?;
+    require(node.services[PBX].kills == 0, "the PBX was killed for its database")?;
+    node.services[PBX].is_frozen = true;
+    let is_replaced = node.run_until(3600, |node| node.services[PBX].kills > 0);
+    require(is_replaced, "the check of the database has delayed the restart")
+}
+
+fn fast_probes_blame_no_unit_for_the_mount(random: &mut Random) -> Verdict {
+    let mut node = node_with_fast_probes(random)?;
+    node.services[PBX].is_frozen = true;
+    node.run(random.between(500, 1000));
+    node.writes_wait = true;
+    node.run(random.between(500, 30_000));
+    node.services[PBX].is_frozen = false;
+    node.writes_wait = false;
+    node.run(5000);
+    require(node.is_untouched(), "the PBX was killed while writes waited")?;
+    // A disk that is often slow must not protect a PBX that hangs.
+    node.services[PBX].is_frozen = true;
+    for _ in 0..3 {
+        node.writes_wait = true;
+        node.run(random.between(100, 1000));
+        node.writes_wait = false;
+        node.run(2000);
+    }
+    require(node.services[PBX].kills > 0, "a slow disk has protected a hung PBX")
 }
 
 fn crashes_while_the_database_is_down_count_as_one(random: &mut Random) -> Verdict {

@@ -6,6 +6,9 @@
 //! 3. If it was failing already, it keeps its count of failed checks, so that the times to detect two hangs do not add
 //!    up. That includes a probe that was still waiting for its answer when the dependency went down. The unit is
 //!    restarted only after one whole probe has failed with its dependencies healthy.
+//! 4. A unit's probes may be faster than those of a dependency. Its first failed probe therefore causes a check of each
+//!    dependency, for which its restart waits.
+//! 5. The mount counts as a dependency that fails a check while its writes wait.
 
 use super::{Context, UnitTracker};
 use crate::clock::BootMs;
@@ -16,7 +19,7 @@ use crate::mutation::Mutation;
 pub(super) enum Dependencies {
     #[default]
     Healthy,
-    /// All are up, but the latest check of one has failed.
+    /// All are up, but the latest check of one has failed, or writes wait.
     Suspect,
     /// At least one is not in the state `Healthy`.
     Down,
@@ -28,7 +31,7 @@ impl UnitTracker {
         let was_down = self.dependencies == Dependencies::Down;
         self.dependencies = if !context.dependencies_up {
             Dependencies::Down
-        } else if context.dependency_suspect {
+        } else if context.dependency_suspect || context.writes_wait {
             Dependencies::Suspect
         } else {
             Dependencies::Healthy
@@ -47,6 +50,11 @@ impl UnitTracker {
     pub(crate) fn check_since(&mut self, time: BootMs) -> bool {
         self.episode.check_requested_at.take_if(|asked| *asked < time);
         self.episode.answered_check_began.is_some_and(|asked| asked >= time)
+    }
+
+    /// Returns when the first of the failed probes that count was answered.
+    pub(crate) fn failing_since(&self) -> Option<BootMs> {
+        (self.episode.failures > 0).then_some(self.episode.first_failure_at)
     }
 
     /// Applies rule 2 in each step while a dependency is down.

@@ -38,8 +38,10 @@ pub(crate) struct Context {
     pub dependencies_up: bool,
     /// The latest check of a dependency has failed, which may be why this unit's probes fail.
     pub dependency_suspect: bool,
-    /// Each dependency has answered a check that was requested after this unit's uncounted crash.
+    /// Each dependency has answered a check that was requested after this unit's uncounted crash or first failed probe.
     pub are_dependencies_checked: bool,
+    /// Writes to the mount wait, which may be why this unit's probes fail.
+    pub writes_wait: bool,
     pub maintenance: bool,
     /// False after `holdfast pbx stop`, and while this node may have missed an order.
     pub may_start: bool,
@@ -175,7 +177,8 @@ impl UnitTracker {
     /// Returns false if a dependency may have caused the unit's fault.
     fn is_own_fault(&self, context: Context) -> bool {
         let rests_on_probes = self.state == State::Healthy;
-        self.has_ended() || (!context.dependency_suspect && (!rests_on_probes || self.may_blame_probes()))
+        let are_probes_proof = context.are_dependencies_checked && self.may_blame_probes();
+        self.has_ended() || (!context.dependency_suspect && (!rests_on_probes || are_probes_proof))
     }
 
     fn carry_out(&mut self, actions: Vec<Action>, step: &mut Step<'_>) {
@@ -318,6 +321,9 @@ impl UnitTracker {
                 let was_failing_before = self.episode.may_check_begin_count && !Mutation::HangsAddUp.is_on();
                 let begins_count = was_failing_before || (self.is_judged(now.boot) && self.may_begin_count());
                 if self.state == State::Healthy && (self.episode.failures > 0 || begins_count) {
+                    if self.episode.failures == 0 {
+                        self.episode.first_failure_at = now.boot;
+                    }
                     self.episode.failures += 1;
                 }
             }

@@ -59,7 +59,7 @@ resources() {
         device=/dev/drbd1 directory=/var/lib/pbx fstype=xfs options=noatime,prjquota
     # Pacemaker acts on the first failed probe, so each timeout covers what Holdfast allows for three.
     local monitor name interval timeout
-    for monitor in ledger,10,20 redis,1,15 postgresql,2,15 rtpengine,1,5 kamailio,1,15; do
+    for monitor in ledger,10,20 redis,1,15 postgresql,2,15 rtpengine,1,3 kamailio,1,3; do
         IFS=, read -r name interval timeout <<<"$monitor"
         primitive "$name" compare:pbx "start,0,180s stop,0,40s monitor,$((interval * $1))s,$((timeout * $1))s" "service=$name"
     done
