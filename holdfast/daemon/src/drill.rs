@@ -123,6 +123,7 @@ async fn conduct(service: DrillService, dry_run: bool, events: Events) {
         register,
         events,
     };
+    let had_dropped_writes = drill.local.handle.dropped().is_some();
     drill.local.drills.fetch_add(1, Ordering::SeqCst);
     let ended = if dry_run { Ok(()) } else { drill.run().await };
     if !dry_run && drill.result.to.is_empty() {
@@ -144,6 +145,10 @@ async fn conduct(service: DrillService, dry_run: bool, events: Events) {
     let deadline_ms = boottime_ms() + REJOINS_WITHIN_MS;
     while !dry_run && has_passed && !has_rejoined(&drill.local) && boottime_ms() < deadline_ms {
         tokio::time::sleep(POLL_EVERY).await;
+    }
+    // The isolation drops the writes that were under way. The operator has asked for that, so it is no problem.
+    if !dry_run && has_passed && !had_dropped_writes {
+        drill.local.handle.forget_dropped();
     }
     drill.local.drills.fetch_sub(1, Ordering::SeqCst);
     end_unless_running(&drill.local, &drill.register);

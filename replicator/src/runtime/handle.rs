@@ -212,6 +212,10 @@ impl Handle {
         self.shared.drops.all()
     }
 
+    pub fn forget_dropped(&self) {
+        self.shared.drops.forget();
+    }
+
     /// Records the entries after this node's commit index as discarded, because a resync will replace the store.
     pub fn give_up_tail(&self) -> Option<Dropped> {
         let committed = self.view.latest().committed;

@@ -1,11 +1,14 @@
 //! The fast paths of a failover with real processes: a crashed daemon, a short outage, and `holdfast drill`.
 
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::process::Output;
 use std::time::Duration;
 
 use crate::common::sampler::Sampler;
-use crate::common::{PATIENCE, content, holds_vip, lab, log, pbx, ready, seconds, wait_other, write_synced};
+use crate::common::{
+    PATIENCE, content, holds_vip, lab, log, pbx, ready, seconds, wait_logged, wait_other, write_synced,
+};
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::faults::Fault;
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
@@ -96,6 +99,12 @@ fn a_drill_moves_the_role_only_when_it_is_confirmed_and_safe() {
     }
     assert!(pbx.alive());
 
+    let busy = fs::File::create(first.mnt().join("busy")).unwrap();
+    std::thread::spawn(move || {
+        while busy.write_at(b"a line", 0).is_ok() {
+            pause(Duration::from_millis(20));
+        }
+    });
     let passed = drill(lab.others(first.name())[0], &["--yes", "--json"], "");
     assert!(passed.status.success(), "{passed:?}");
     let result: Value = serde_json::from_slice(&passed.stdout).unwrap();
@@ -107,6 +116,9 @@ fn a_drill_moves_the_role_only_when_it_is_confirmed_and_safe() {
         "{result}"
     );
     assert_eq!(result["marker_survived"], true);
+    wait_logged(&first, "holdfast", &["discarding uncommitted entries"]);
+    pause(seconds(2));
+    assert!(!lab.status().unwrap().to_string().contains("uncommitted-writes-dropped"));
     for phase in ["lease_ms", "mounted_ms", "vip_ms", "units_ms"] {
         assert!(result["phases"][phase].is_u64(), "{result}");
     }

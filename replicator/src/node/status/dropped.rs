@@ -29,6 +29,10 @@ impl Drops {
         self.0.lock().clone()
     }
 
+    pub(crate) fn forget(&self) {
+        self.0.lock().take();
+    }
+
     /// Takes over the record of the replica that ran here before a resync.
     pub(crate) fn inherit(&self, dropped: Dropped) {
         let mut known = self.0.lock();

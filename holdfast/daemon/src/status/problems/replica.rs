@@ -145,6 +145,7 @@ impl Problems<'_> {
             .handle
             .dropped()
             .filter(|dropped| !sources.register.is_cleared(dropped.at_unix_ms))
+            && sources.local.drills.load(std::sync::atomic::Ordering::SeqCst) == 0
         {
             let count = words::count(dropped.changed.entries, "change");
             let what = if dropped.for_a_copy {
