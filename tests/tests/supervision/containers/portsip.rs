@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::Read as _;
+use std::process::Stdio;
 
 use holdfast_tests::clock::pause;
 use holdfast_tests::containers::{self, engine::Engine};
@@ -72,6 +74,7 @@ fn each_fault_costs_the_smallest_action_that_restores_calls() {
     a_moved_tag_upgrades_nothing(&cluster, &first, &second);
     an_upgrade_during_maintenance_is_followed(&cluster, &second, &third);
     an_edited_file_waits_for_a_restart(&cluster, &third);
+    an_update_of_docker_is_no_crash(&mut cluster, &third);
     let next = a_dead_docker_causes_a_failover(&mut cluster, &third);
     let next = two_restarts_of_docker_cause_at_most_one_move(&mut cluster, &next);
     a_hung_docker_is_bypassed(&cluster, &next);
@@ -198,6 +201,29 @@ fn an_edited_file_waits_for_a_restart(cluster: &Cluster, active: &Node) {
     wait(active, "the corrected image", || !status(active).contains("pbx:absent"));
     holdfast(active, &["pbx", "restart"]);
     wait_whole(active);
+}
+
+fn an_update_of_docker_is_no_crash(cluster: &mut Cluster, node: &Node) {
+    let restarts = || {
+        let events = node.exec_within(&["holdfast", "events"], PATIENCE).unwrap();
+        String::from_utf8_lossy(&events.stdout).matches("was restarted").count()
+    };
+    let before = restarts();
+    let hold_lock = "mount -t tmpfs none /var/lib/dpkg && python3 -c \"import fcntl, sys
+lock = open('/var/lib/dpkg/lock', 'w'); fcntl.lockf(lock, fcntl.LOCK_EX); print(flush=True); sys.stdin.read()\"
+        umount /var/lib/dpkg";
+    let mut apt = node.command("sh").unwrap();
+    let apt = apt.args(["-c", hold_lock]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut apt = apt.spawn().unwrap();
+    apt.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    cluster.engine_mut(node).stop();
+    // Without an update, the PBX would move in this time.
+    pause(seconds(12));
+    cluster.engine_mut(node).start_again();
+    wait_whole(node);
+    assert!(apt.wait().unwrap().success());
+    cluster.assert_active(node);
+    assert_eq!(restarts(), before);
 }
 
 fn a_dead_docker_causes_a_failover(cluster: &mut Cluster, node: &Node) -> Node {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use holdfast_config::{Unit, UnitControl};
 use holdfast_health::status::parity::OpenFiles;
-use vip_agent_core::{Observation, Reported, Seen, Verb};
+use vip_agent_core::{Intervention, Observation, Reported, Seen, Verb};
 
 use super::Compose;
 use super::driver::Message;
@@ -14,6 +14,7 @@ use super::owner::{Command, Mode, Reply};
 use crate::error::Result;
 use crate::pbx::units::freezer::Freezer;
 use crate::pbx::units::kind::{self, Reporter, UnitKind};
+use crate::pbx::units::packages;
 
 #[async_trait]
 impl UnitKind for Compose {
@@ -66,6 +67,16 @@ impl UnitKind for Compose {
     async fn add_history(&self, observation: &mut Observation) {
         observation.engine_error = self.engine_error();
         self.add_interventions(&mut observation.services).await;
+        // An update of Docker's package restarts the engine, which stops all containers.
+        if observation.engine_error.is_some() && packages::is_updating().await {
+            for service in observation
+                .services
+                .iter_mut()
+                .filter(|service| service.fault.is_some())
+            {
+                service.intervention.get_or_insert(Intervention::Update);
+            }
+        }
         if observation.reported == Reported::Seen(Seen::Running) {
             observation.is_script_at_work = self.is_script_at_work().await;
         }
