@@ -6,9 +6,11 @@
 //!   directory is replicated. It removes those that the configuration does not call for.
 //! * vip-agent keeps `holdfast-permit@.service` up to date if a unit is a systemd service, and
 //!   `holdfast-shutdown@.service` if such a unit restores its calls after a failover.
+//! * vip-agent installs `/usr/local/sbin/fwconsole` if a unit is FreePBX. It does nothing without the drop-in, and stays
+//!   until the package is removed, because the operator's shell remembers its path.
 //! * A server that was migrated with 0.5.0 or older may have `freepbx.service.d/holdfast-freepbx.conf`.
 //!
-//! `holdfast_cluster::server::services::remove_drop_ins` removes all of them when a server leaves its cluster. The package's
+//! `holdfast_cluster::server::services::remove_drop_ins` removes the others when a server leaves its cluster. The package's
 //! script `deploy/debian/holdfast.postrm` removes them too. It runs when the programs are gone, so it has its own list,
 //! which a test below compares with this one.
 
@@ -23,6 +25,7 @@ pub const DIRECTORY: &str = "/etc/systemd/system";
 const AGENT_DROP_IN: &str = "holdfast-binds.conf";
 const FREEPBX_DROP_IN: &str = "holdfast-freepbx.conf";
 const DROP_INS: [&str; 2] = [AGENT_DROP_IN, FREEPBX_DROP_IN];
+const FWCONSOLE: &str = "/usr/local/sbin/fwconsole";
 const TEMPLATES: [Template; 2] = [Template::Permit, Template::ShutdownDelay];
 
 /// A template service of Holdfast's. Each of its instances belongs to one of the PBX's services.
@@ -97,6 +100,17 @@ impl ServiceFile {
     }
 }
 
+/// Installs a script that the shell finds before FreePBX's `fwconsole`, which prints a stack trace without its database.
+/// A site's own script of that name stays.
+pub fn guard_fwconsole() -> io::Result<()> {
+    let path = Path::new(FWCONSOLE);
+    if path.symlink_metadata().is_ok() {
+        return Ok(());
+    }
+    fs::create_dir_all(path.with_file_name(""))?;
+    atomic_file::write(path, include_bytes!("../../../deploy/fwconsole.sh"), 0o755)
+}
+
 /// Syncs `DIRECTORY`, so that the directories that `ServiceFile::write` has created in it survive a power failure.
 pub fn sync_directory() -> io::Result<()> {
     fs::File::open(DIRECTORY)?.sync_all()
@@ -139,7 +153,12 @@ mod tests {
             .collect();
         let drop_ins = DROP_INS.map(|name| format!("/*.d/{name}"));
         let templates = TEMPLATES.map(|template| format!("/{}", template.file_name()));
-        for name in [DIRECTORY.to_owned()].into_iter().chain(drop_ins).chain(templates) {
+        for name in [DIRECTORY, FWCONSOLE]
+            .map(str::to_owned)
+            .into_iter()
+            .chain(drop_ins)
+            .chain(templates)
+        {
             let is_named = commands.iter().any(|command| command.contains(&name));
             assert!(is_named, "deploy/debian/holdfast.postrm does not name {name}");
         }

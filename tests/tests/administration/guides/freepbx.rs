@@ -27,6 +27,9 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     assert_eq!(password(), own);
     assert!(sh(n1, &format!("echo yes | {migrate}")).contains("This is FreePBX"));
     assert_ne!(password(), own);
+    wait_output(n2, "fwconsole reload 2>&1 || true", "n1 is active");
+    sh(n1, "echo admin >/var/lib/php/sessions/sess_1");
+    sh(n2, "echo stale >/var/spool/asterisk/cache/entry");
     let certificate = "cat /etc/apache2/pki/webserver.crt";
     assert_eq!(sh(n2, certificate), sh(n1, certificate));
     sh(n1, "echo renewed >/etc/apache2/pki/webserver.crt");
@@ -52,6 +55,8 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     wait_output(n3, PAGE, "installed");
     wait_phone(&machines);
     machines.set_link("n1", true).unwrap();
+    assert_eq!(sh(n2, "cat /var/lib/php/sessions/sess_1"), "admin");
+    assert!(!sh(n2, "holdfast events").contains("does not see the changes"));
     wait_output(
         n1,
         "pidof asterisk safe_asterisk || pgrep --full '^pm2' || echo ended",
@@ -85,6 +90,7 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     );
     wait_phone(&machines);
     assert_eq!(sh(n3, PAGE), "installed");
+    sh(n1, "test ! -e /usr/local/sbin/fwconsole");
     [n2, n3].into_iter().for_each(wait_left);
     assert_eq!(password(), own);
 }

@@ -41,6 +41,8 @@ fi
 # The process manager stays where it was first started, and no command of FreePBX ends it.
 if [ "$1" != stop ] && ! pgrep --full '^pm2'; then
     setsid --fork setpriv --reuid asterisk bash -c 'exec -a pm2 sleep infinity' >>/var/log/asterisk/pm2.log 2>&1 </dev/null
+    # Its hooks keep the service activating long after Asterisk answers.
+    sleep 8
 fi
 END
 chmod +x /var/lib/asterisk/bin/fwconsole
@@ -58,7 +60,7 @@ ExecStop=/usr/sbin/fwconsole stop
 [Install]
 WantedBy=multi-user.target
 END
-install --directory --owner asterisk /var/spool/asterisk/incron /tftpboot
+install --directory --owner asterisk /var/spool/asterisk/incron /var/spool/asterisk/cache /tftpboot /var/lib/php/sessions
 echo '/var/spool/asterisk/incron IN_CLOSE_WRITE /usr/bin/touch /root/hook-$#' >/etc/incron.d/sysadmin
 sed --in-place s,/srv/tftp,/tftpboot, /etc/default/tftpd-hpa
 echo "@daily echo $password" | crontab -u asterisk -

@@ -125,7 +125,11 @@ impl DropIns {
                 self.delayed.push(conditions.service.clone());
             }
         }
-        self.enable(&services)
+        self.enable(&services)?;
+        if services.iter().any(|service| service == "freepbx.service") {
+            service_files::guard_fwconsole().context("installing the guard of fwconsole")?;
+        }
+        Ok(())
     }
 
     /// Writes and syncs a file unless it already has this text.
