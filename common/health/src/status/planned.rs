@@ -46,6 +46,7 @@ pub(crate) fn review(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
                 .absent
                 .iter()
                 .filter_map(|index| Some(cluster.nodes.get(*index)?.name))
+                .chain(progress.is_leaving().then_some(node.name))
                 .collect(),
             interrupts: progress.is_down || progress.interrupts,
             isolated: None,

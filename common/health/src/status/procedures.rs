@@ -14,6 +14,8 @@ use crate::status::view::{Cluster, Node};
 
 /// A procedure may restart its own node, so that node counts as lost only after it has been silent for this long.
 const RESTART_WITHIN_MS: u64 = 20_000;
+/// A node that leaves its cluster is silent until its PBX has started, and only then takes the other servers out.
+const LEAVE_WITHIN_MS: u64 = 300_000;
 
 /// How far one procedure has come, and what it currently does to the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -48,6 +50,12 @@ pub struct Progress {
 }
 
 impl Progress {
+    /// Returns true once `holdfast leave` has drained the standbys, which it does just before it stops its node.
+    pub(crate) fn is_leaving(&self) -> bool {
+        let is_drain = |key: &String| matches!(Key::parse(key), Some(Key::Drain(_)));
+        self.command == "leave" && self.failure.is_none() && self.orders.iter().any(is_drain)
+    }
+
     /// Reads the progress from a procedure's file.
     pub fn of_record(bytes: &[u8]) -> serde_json::Result<Self> {
         #[derive(Deserialize)]
@@ -98,10 +106,14 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Returns true if the node has been silent for longer than a restart takes.
+    /// Returns true if the node has been silent for longer than its procedure explains.
     pub(crate) fn is_lost(&self, node: &Node<'_>) -> bool {
         let now = self.asked().map_or(u64::MAX, |asked| asked.status.unix_ms);
-        !node.reachable && now.saturating_sub(node.last_heard_unix_ms) > RESTART_WITHIN_MS
+        let limit_ms = match of_node(&self.orders, node.name).iter().any(Progress::is_leaving) {
+            true => LEAVE_WITHIN_MS,
+            false => RESTART_WITHIN_MS,
+        };
+        !node.reachable && now.saturating_sub(node.last_heard_unix_ms) > limit_ms
     }
 
     /// Returns true if a procedure has given this order and is able to end it.

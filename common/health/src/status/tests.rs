@@ -214,6 +214,32 @@ fn a_cut_over_is_one_critical_problem_until_its_node_is_lost() {
 }
 
 #[test]
+fn a_node_that_leaves_needs_no_action_while_its_pbx_starts() {
+    let mut scene = Scene::asked_on("n2");
+    let progress = r#"[{"command": "leave", "is_down": true, "orders": ["stop", "drain/n2", "drain/n3"]}]"#;
+    scene.register(&[
+        ("procedures/n1", progress),
+        ("stop", ""),
+        ("drain/n2", ""),
+        ("drain/n3", ""),
+    ]);
+    scene.cut("n1", "n2");
+    scene.cut("n1", "n3");
+    let mut unplanned_after = |silent_ms: u64| {
+        let now_ms = scene.0.nodes[1].status.as_ref().unwrap().unix_ms;
+        scene.0.nodes[0].last_heard_unix_ms = now_ms - silent_ms;
+        Vec::from_iter(
+            assess(&scene.0)
+                .problems
+                .into_iter()
+                .filter(|problem| !problem.is_planned),
+        )
+    };
+    assert_eq!(unplanned_after(120_000), []);
+    assert!(unplanned_after(400_000).iter().any(|problem| problem.needs_action));
+}
+
+#[test]
 fn a_cluster_without_units_says_so() {
     let mut scene = Scene::asked_on("n1");
     scene.agent("n1").units.clear();
