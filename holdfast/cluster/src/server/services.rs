@@ -15,7 +15,7 @@ use holdfast_config::{Unit, UnitControl, atomic_file};
 use holdfast_system::clock::Stopwatch;
 use holdfast_system::processes::members_below;
 use holdfast_system::systemctl::{self, properties};
-use holdfast_system::{daemons, escape, mounts};
+use holdfast_system::{daemons, escape};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::server::files::SYSTEMD;
@@ -117,9 +117,13 @@ pub fn take_over(units: &[Unit]) -> Result<()> {
 
 /// Returns the processes in the cgroup of a service, whatever its state is.
 pub fn processes(service: &str) -> Result<Vec<Pid>> {
-    let name = properties(service, "ControlGroup")?.pop();
-    let directory = name.and_then(|name| Some(mounts::cgroups()?.join(name.strip_prefix('/')?)));
-    Ok(directory.map(|path| members_below(&path)).unwrap_or_default())
+    let name = properties(service, "ControlGroup")?.pop().unwrap_or_default();
+    let Some(name) = name.strip_prefix('/') else {
+        return Ok(Vec::new());
+    };
+    // systemd mounts its hierarchy at one of these paths.
+    let roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(Path::new);
+    Ok(roots.iter().flat_map(|root| members_below(&root.join(name))).collect())
 }
 
 /// Ends what still runs of the units after systemd has stopped their services: the processes that a script has not

@@ -72,7 +72,7 @@ pub struct Migrate {
     /// Only check whether the migration can begin, and show its steps
     #[arg(long)]
     dry_run: bool,
-    /// Continue without the files that cannot be imported, and accept the warnings about your own jobs
+    /// Continue without the files that cannot be imported or without a probe, and accept the warnings about your own jobs
     #[arg(long)]
     accept: bool,
     /// Do not ask before the PBX is stopped, or before another Compose project that uses the data is taken in
@@ -321,7 +321,7 @@ impl Migrate {
             .pbx
             .service
             .iter()
-            .zip(probes::derive(&self.pbx.service, vip, &passes)?)
+            .zip(probes::derive(&self.pbx.service, vip, self.accept, &passes)?)
         {
             tables += &service_table(name);
             if let Some(line) = probe {

@@ -4,12 +4,14 @@
 //!    a failed login.
 //! 2. If none does, the last service that listens on TCP gets a probe that only connects. The others are spared that,
 //!    because a database logs each such connection.
+//! 3. If no service gets a probe, the operator must accept that, unless all run and listen on nothing.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use holdfast_cluster::server::services;
+use holdfast_system::escape;
 use holdfast_system::processes::{Process, socket_inodes};
 use procfs::net::{TcpState, UdpState};
 
@@ -37,9 +39,28 @@ struct Candidate {
 }
 
 /// Returns the line with the probe of each service, or `None` if it gets none. `passes` tries such a line.
-pub(crate) fn derive(names: &[String], vip: IpAddr, passes: &dyn Fn(&str) -> bool) -> Result<Vec<Option<String>>> {
+pub(crate) fn derive(
+    names: &[String],
+    vip: IpAddr,
+    is_none_accepted: bool,
+    passes: &dyn Fn(&str) -> bool,
+) -> Result<Vec<Option<String>>> {
     let sockets = names.iter().map(|name| sockets_of(name)).collect::<Result<Vec<_>>>()?;
-    Ok(choose(&sockets, vip, is_local(vip), passes))
+    let lines = choose(&sockets, vip, is_local(vip), passes);
+    if !is_none_accepted && lines.iter().all(Option::is_none) {
+        for (name, sockets) in names.iter().zip(&sockets) {
+            let cause = match services::processes(name)?.is_empty() {
+                true => "does not run. Start it",
+                false if sockets.is_empty() => continue,
+                false => "answers no probe at the VIP or on loopback. Describe it with --units",
+            };
+            bail!(
+                "Holdfast could not notice that the PBX hangs, because {} {cause}, or pass --accept",
+                escape::printable(name)
+            );
+        }
+    }
+    Ok(lines)
 }
 
 fn sockets_of(service: &str) -> Result<Vec<Socket>> {

@@ -74,9 +74,14 @@ fn a_service_gets_a_probe_from_its_sockets_and_is_restarted_when_it_hangs() {
         n1,
         r"sed --in-place '/^autoload/a noload => chan_sip.so' /etc/asterisk/modules.conf
         printf '[udp]\ntype=transport\nprotocol=udp\nbind=0.0.0.0:5160\n' >/etc/asterisk/pjsip.conf
-        systemctl restart asterisk; until asterisk -rx 'core waitfullybooted'; do sleep 1; done",
+        systemctl stop asterisk",
     );
     let migrate = format!("holdfast migrate /etc/asterisk /var/lib/asterisk --service asterisk --vip {VIP}/24 --yes");
+    refused(n1, &migrate, "asterisk does not run");
+    sh(
+        n1,
+        "systemctl start asterisk; until asterisk -rx 'core waitfullybooted'; do sleep 1; done",
+    );
     assert!(sh(n1, &migrate).contains(&format!("udp:{VIP}:5160;method=CANCEL")));
     sh(n1, "pkill -STOP --exact asterisk");
     wait_output(n1, "holdfast events", "unit asterisk was restarted in place");
