@@ -25,20 +25,20 @@ const FIRST_EPHEMERAL_MAX: u16 = 32_768;
 /// The port of each listening socket, by its inode.
 type Sockets = BTreeMap<u64, u16>;
 
-/// Calls `report` with the ports, or with `None` while a unit is down or failing, because its ports mean nothing then.
+/// Calls `report` with the ports, or with `None` while a unit is down, starting or failing, because its ports mean nothing then.
 pub(crate) async fn watch(critical: Vec<Arc<Runner>>, report: impl Fn(Option<TcpPorts>)) {
-    let are_healthy = || critical.iter().all(|runner| runner.is_healthy());
+    let are_up = || critical.iter().all(|runner| runner.is_up());
     let mut examined: Option<(Sockets, Instant)> = None;
     loop {
         tokio::time::sleep(EVERY).await;
         let mut ports = None;
-        if are_healthy()
+        if are_up()
             && let Ok(Some(sockets)) = spawn_blocking(own_sockets).await
         {
             if (examined.as_ref()).is_some_and(|(known, at)| *known == sockets && at.elapsed() < EXAMINE_EVERY) {
                 continue;
             }
-            ports = examine(&critical, sockets.clone()).await.filter(|_| are_healthy());
+            ports = examine(&critical, sockets.clone()).await.filter(|_| are_up());
             examined = Some((sockets, Instant::now()));
         }
         if ports.is_none() {

@@ -26,8 +26,9 @@ const BEGIN_WITHIN: Duration = Duration::from_secs(10);
 /// The limit for one step of the daemon's drill, which may be the start of the PBX. The daemon enforces the units' own
 /// timeouts.
 const STEP_WITHIN: Duration = Duration::from_secs(3600);
-/// How long to wait for the PBX's TCP ports. The daemon reports a missing port sooner, unless the PBX keeps failing.
-const PORTS_WITHIN: Duration = Duration::from_secs(60);
+/// How long to wait for the PBX's TCP ports. FreePBX opens the last ones long after it serves calls. The daemon reports
+/// a missing port sooner, unless the PBX keeps failing.
+const PORTS_WITHIN: Duration = Duration::from_secs(300);
 /// How long a drilled node may take to become ready again.
 const REJOINS_WITHIN: Duration = Duration::from_secs(120);
 /// How long to wait for the guards. A peer's status may still show a procedure that has just ended there.

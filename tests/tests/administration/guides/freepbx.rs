@@ -27,7 +27,7 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     assert_eq!(password(), own);
     assert!(sh(n1, &format!("echo yes | {migrate}")).contains("This is FreePBX"));
     assert_ne!(password(), own);
-    wait_output(n2, "fwconsole reload 2>&1 || true", "n1 is active");
+    wait_output(n2, "fwconsole reload 2>&1 || true", "n1 is serving");
     sh(n1, "echo admin >/var/lib/php/sessions/sess_1");
     sh(n2, "echo stale >/var/spool/asterisk/cache/entry");
     let certificate = "cat /etc/apache2/pki/webserver.crt";
@@ -51,9 +51,14 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     );
     wait_output(n1, "cat /var/lib/asterisk/holdfast.crontab", "/var/tmp/job");
 
+    sh(n2, "echo 30 >/root/hooks-take");
     machines.set_link("n1", false).unwrap();
     wait_output(n3, PAGE, "installed");
     wait_phone(&machines);
+    wait_output(n2, "holdfast status || true", "n2 is serving");
+    sh(n2, "systemctl is-active freepbx | grep activating");
+    wait_output(n2, "ss --listening --tcp --numeric", ":4573");
+    assert!(!sh(n2, "holdfast events").contains("TCP port"));
     machines.set_link("n1", true).unwrap();
     assert_eq!(sh(n2, "cat /var/lib/php/sessions/sess_1"), "admin");
     assert!(!sh(n2, "holdfast events").contains("does not see the changes"));
@@ -80,7 +85,7 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     // Neither a standby that was silenced by hand nor a deleted copy costs the cluster its jobs.
     sh(n1, "crontab -u asterisk -r");
     sh(n2, "holdfast wait --node n1; holdfast switchover n1");
-    sh(n2, "tail --lines 1 /root/fwconsole | grep 'stop -q --immediate'");
+    sh(n2, "test -z \"$(grep stop /root/fwconsole; pgrep --full '^pm2')\"");
     wait_output(n1, "crontab -u asterisk -l", "/var/tmp/job");
     sh(n1, "sleep 2; rm /var/lib/asterisk/holdfast.crontab");
     wait_output(n1, "cat /var/lib/asterisk/holdfast.crontab", "/var/tmp/job");

@@ -40,9 +40,10 @@ if [ "$1" != stop ] && ! pidof asterisk; then
 fi
 # The process manager stays where it was first started, and no command of FreePBX ends it.
 if [ "$1" != stop ] && ! pgrep --full '^pm2'; then
-    setsid --fork setpriv --reuid asterisk bash -c 'exec -a pm2 sleep infinity' >>/var/log/asterisk/pm2.log 2>&1 </dev/null
-    # Its hooks keep the service activating long after Asterisk answers.
-    sleep 8
+    # The hooks keep the service activating long after Asterisk answers, and only then open FastAGI's port.
+    sleep "$(cat /root/hooks-take 2>/dev/null || echo 1)"
+    setsid --fork setpriv --reuid asterisk perl -MIO::Socket -e '$0 = "pm2";
+        $port = IO::Socket::INET->new(LocalAddr => "127.0.0.1:4573", Listen => 1); sleep' >>/var/log/asterisk/pm2.log 2>&1 </dev/null
 fi
 END
 chmod +x /var/lib/asterisk/bin/fwconsole

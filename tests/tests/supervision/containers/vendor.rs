@@ -433,6 +433,8 @@ fn stops_and_restarts_by_hand_are_no_faults_and_pruned_images_return() {
             .unwrap_err()
             .contains("Start the PBX first")
     );
+    // A younger stop would end with its node.
+    pause(seconds(61));
     let second = cut(&cluster, &first);
     wait(&second, "only the other service", || {
         cluster.engine(&second).running() == ["calls"]

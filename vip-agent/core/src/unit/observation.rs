@@ -115,6 +115,11 @@ impl Observation {
         self.reported == Reported::Seen(Seen::Healthy)
     }
 
+    /// Returns true if systemd is still starting the service, whatever its probes find.
+    pub fn is_launched(&self) -> bool {
+        matches!(self.reported, Reported::Launched(_))
+    }
+
     /// Returns true if the verdict is that the unit's state cannot be determined.
     pub fn is_unclear(&self) -> bool {
         matches!(self.state(), Seen::Unclear(_))

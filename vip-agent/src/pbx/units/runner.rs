@@ -40,8 +40,8 @@ pub(crate) struct Runner {
     last_call_count: Mutex<Option<u32>>,
     /// When the program was started or has restarted, if it has not answered its probes since.
     booting_since: Mutex<Option<Instant>>,
-    /// True if the last verb was a check, and the unit has passed it.
-    is_healthy: AtomicBool,
+    /// True if the last verb was a check, the unit has passed it, and its start has ended.
+    is_up: AtomicBool,
 }
 
 /// Why the calls could not be counted. It names neither the command's arguments nor its output, which may hold secrets.
@@ -61,7 +61,7 @@ impl Runner {
             is_adopted: AtomicBool::new(false),
             last_call_count: Mutex::default(),
             booting_since: Mutex::default(),
-            is_healthy: AtomicBool::new(false),
+            is_up: AtomicBool::new(false),
         }
     }
 
@@ -105,8 +105,8 @@ impl Runner {
         ))
     }
 
-    pub(crate) fn is_healthy(&self) -> bool {
-        self.is_healthy.load(Ordering::Relaxed)
+    pub(crate) fn is_up(&self) -> bool {
+        self.is_up.load(Ordering::Relaxed)
     }
 
     pub(crate) async fn open_files(&self) -> Option<OpenFiles> {
@@ -121,7 +121,7 @@ impl Runner {
     /// Carries out the verb, and returns its outcome for the core.
     pub(super) async fn perform(&self, verb: Verb) -> Outcome {
         // Any verb other than a check clears the flag.
-        self.is_healthy.fetch_and(verb == Verb::Check, Ordering::Relaxed);
+        self.is_up.fetch_and(verb == Verb::Check, Ordering::Relaxed);
         match verb {
             Verb::Start => self.started("starting", self.start().await),
             Verb::Revive | Verb::RestartService(_) | Verb::RestartServiceGracefully(_) => {
@@ -133,7 +133,8 @@ impl Runner {
             Verb::Look => self.observed(self.look().await).await,
             Verb::Check => {
                 let observation = self.check().await;
-                self.is_healthy.store(observation.passes(), Ordering::Relaxed);
+                self.is_up
+                    .store(observation.passes() && !observation.is_launched(), Ordering::Relaxed);
                 self.observed(observation).await
             }
             Verb::Freeze => {

@@ -1,7 +1,6 @@
 //! Runs a unit's `check_command` while the unit is healthy. Whatever it prints raises an alarm, but never causes a
 //! restart or a failover.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_health::catalog::{Kind, Problem};
@@ -28,7 +27,7 @@ impl Runner {
             if !self.unit.cluster.role_state().has_role {
                 report(Vec::new());
             }
-            if !self.is_healthy.load(Ordering::Relaxed) {
+            if !self.is_up() {
                 ticks_left = 0;
                 has_failed = false;
             } else if ticks_left > 0 {
