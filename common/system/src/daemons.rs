@@ -1,11 +1,11 @@
 //! Finds the daemons of a user that a shell has started, so that no service contains them.
 //!
 //! 1. A *daemon* is a process that has lost its parent, with all its descendants.
-//! 2. It is the user's if that process or one of its children runs as the user. The second case is a wrapper that runs
-//!    as root, such as `safe_asterisk`.
-//! 3. A process of a service or a container is no daemon. The services through which people log in are an exception,
-//!    because they keep a shell's processes where logind is not installed.
-//! 4. Neither is a login, or anything that contains a terminal, such as tmux.
+//! 2. It is the user's if that process or all its children run as the user. The second case is a wrapper that runs as
+//!    root, such as `safe_asterisk`.
+//! 3. A process of a service or a container is no daemon. The services that run people's commands are an exception,
+//!    because they keep whatever a shell or a scheduled job has left behind.
+//! 4. Neither is the server of such a service with its jobs, or anything that contains a terminal, such as tmux.
 //!
 //! Nothing here can wait for a process that is stuck on a mount.
 
@@ -17,14 +17,15 @@ use rustix::process::Pid;
 use crate::accounts::Account;
 use crate::processes::Process;
 
-/// The beginnings of the names of the services through which people log in.
-const LOGIN_SERVICES: [&str; 5] = ["ssh", "getty@", "serial-getty@", "console-getty", "container-getty@"];
+/// The names of the services that run people's commands, and of their servers' programs.
+const LAUNCHERS: &str =
+    "ssh sshd sshd-session getty serial-getty console-getty container-getty cron crond atd incron incrond";
 
 /// A process outside all services.
 struct Unowned {
     parent: i32,
     is_of_user: bool,
-    /// It is a part of the SSH server, or the first process on a terminal.
+    /// It is the server of a launcher, or the first process on a terminal.
     is_login: bool,
 }
 
@@ -45,23 +46,28 @@ fn examine(process: &Process, user: u32) -> Option<(i32, Unowned)> {
     let status = process.status().filter(|status| !status.state.starts_with('Z'))?;
     // A process in a container has one more id, for its own namespace.
     let [session] = status.nssid?[..] else { return None };
-    let has_terminal = || {
-        let input = fs::read_link(process.0.join("fd/0")).unwrap_or_default();
-        input.starts_with("/dev/pts") || input.to_string_lossy().starts_with("/dev/tty")
+    let is_terminal = |descriptor: &str| {
+        let file = fs::read_link(process.0.join(descriptor)).unwrap_or_default();
+        file.starts_with("/dev/pts") || file.to_string_lossy().starts_with("/dev/tty")
     };
+    let has_terminal = || ["fd/0", "fd/1", "fd/2"].into_iter().any(is_terminal);
     let unowned = Unowned {
         parent: status.ppid,
         is_of_user: status.euid == user,
-        is_login: status.name.starts_with("sshd") || (session == status.pid && has_terminal()),
+        is_login: is_launcher(&status.name) || (session == status.pid && has_terminal()),
     };
     Some((status.pid, unowned))
+}
+
+fn is_launcher(name: &str) -> bool {
+    let stem = name.split(['@', '.']).next();
+    LAUNCHERS.split(' ').any(|launcher| Some(launcher) == stem)
 }
 
 /// Applies rule 3 to the path of a cgroup. One that begins with `/..` is outside this machine, which is then a
 /// container that somebody has entered.
 fn is_owned(cgroup: &str) -> bool {
-    let is_service =
-        |name: &str| name.ends_with(".service") && !LOGIN_SERVICES.iter().any(|login| name.starts_with(login));
+    let is_service = |name: &str| name.ends_with(".service") && !is_launcher(name);
     !cgroup.starts_with("/..") && cgroup.split('/').any(is_service)
 }
 
@@ -76,8 +82,9 @@ fn select(all: &BTreeMap<i32, Unowned>) -> impl Iterator<Item = i32> + use<> {
         }
     }
     families.retain(|orphan, members| {
-        let is_leader = |id: &i32| id == orphan || all[id].parent == *orphan;
-        members.iter().any(|id| is_leader(id) && all[id].is_of_user) && !members.iter().any(|id| all[id].is_login)
+        let mut children = members.iter().filter(|id| all[id].parent == *orphan).peekable();
+        let is_wrapper = children.peek().is_some() && children.all(|id| all[id].is_of_user);
+        (all[orphan].is_of_user || is_wrapper) && !members.iter().any(|id| all[id].is_login)
     });
     families.into_values().flatten()
 }
@@ -102,6 +109,8 @@ mod tests {
             ("a process manager", "1u 2u 3u", vec![2, 3, 4]),
             ("a wrapper, beside a daemon of root", "1 2u 1", vec![2, 3]),
             ("root's script, which runs sudo", "1 2 3u", vec![]),
+            ("root's script with a job of each user", "1 2 2u", vec![]),
+            ("a cron job, and what another has left", "1l 2u 1u", vec![4]),
             ("a command of a shell", "1l 2l 3 4u", vec![]),
             ("the user's own tmux", "1u 2ul 3u", vec![]),
             ("an upload through SSH", "1l 2ul 3u", vec![]),
@@ -119,6 +128,9 @@ mod tests {
             ("/user.slice/user-0.slice/user@0.service/app.slice/terminal.scope", true),
             ("/user.slice/user-0.slice/session-4.scope", false),
             ("/system.slice/ssh.service", false),
+            ("/system.slice/cron.service", false),
+            ("/system.slice/system-getty.slice/getty@tty1.service", false),
+            ("/system.slice/sshfs-prompts.service", true),
             ("/../../host.service", false),
         ] {
             assert_eq!(is_owned(cgroup), expected, "{cgroup}");

@@ -241,3 +241,19 @@ fn a_new_agent_takes_a_pbx_with_calls_for_one_that_has_come_up() {
         assert_eq!(world.state(0), "unhealthy");
     }
 }
+
+#[test]
+fn a_new_agent_waits_for_a_busy_pbx_that_cannot_count_its_calls() {
+    let earlier = without_call_count(false);
+    let mut world = World::of(vec![Unit {
+        probes: vec![world::probe(None)],
+        ..unit("u0")
+    }]);
+    world.records = earlier.records;
+    (world.running[0], world.sick[0]) = (true, true);
+    (world.are_calls_unknown, world.cause) = (true, ProbeCause::Busy);
+    world.pass_long(Role::Active, 7, 590_000);
+    assert_eq!(world.verbs(), []);
+    world.pass_long(Role::Active, 7, 120_000);
+    assert!(!world.verbs().is_empty());
+}

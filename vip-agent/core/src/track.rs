@@ -113,6 +113,10 @@ struct Episode {
     is_restart_counted: bool,
     /// Until this time, a unit that has crashed with no restart left stays failed, even if it runs again.
     fails_until: Option<BootMs>,
+    /// The unit was found running, so it may have calls although it counts as starting.
+    is_adopted: bool,
+    /// See `Ends::is_gone`.
+    is_gone: bool,
     /// Writes have failed for lack of space during this start, and work again.
     has_lacked_space: bool,
 }
@@ -154,6 +158,8 @@ pub(super) struct UnitTracker {
     was_retried_for_space: bool,
     /// The latest check has found that a script of the PBX's vendor, such as an upgrade, runs the unit's containers.
     is_script_at_work: bool,
+    /// A start that somebody else has requested passes its probes, and systemd has yet to report its end.
+    is_start_serving: bool,
     /// Since when and why Docker or systemd does not answer.
     engine_down: Option<(BootMs, String)>,
     pub(super) probes: Probes,
@@ -185,6 +191,7 @@ impl UnitTracker {
             is_restart_ordered: false,
             was_retried_for_space: false,
             is_script_at_work: false,
+            is_start_serving: false,
             engine_down: None,
             probes: Probes::default(),
             interventions: Interventions::default(),
@@ -403,7 +410,8 @@ impl UnitTracker {
     /// Converts the outcome of a check to a `Check`. Returns `None` for any other outcome.
     fn check_from(&mut self, outcome: Outcome) -> Option<Check> {
         match outcome {
-            Outcome::Observed(observation) => {
+            Outcome::Observed(mut observation) => {
+                self.drop_ended_intervention(&mut observation);
                 self.episode.was_up |= observation.is_up();
                 Some(observation.verdict(&self.policy, self.episode.was_up))
             }
@@ -430,6 +438,7 @@ impl UnitTracker {
         let has_calls = check.has_calls;
         let are_calls_unknown = check.are_calls_unknown;
         self.episode.death = check.death.take();
+        self.episode.is_gone = check.ends.is_gone;
         let seen = self.combine(now.boot, job, check);
         if !self.excuse_by_intervention(now, &seen) {
             // `hear_seen` counts a failed probe, and `tolerate_overload` takes that back if the unit is only
@@ -519,7 +528,11 @@ impl UnitTracker {
             }
             State::Unknown | State::Stopped if self.goal == Goal::Kill => self.found_stray(now, faults),
             // The unit is adopted. It may still be coming up, so it gets the time of a start.
-            State::Unknown | State::Stopped => self.enter(now, State::Starting, ""),
+            State::Unknown | State::Stopped => {
+                let is_adopted = self.state == State::Unknown;
+                self.enter(now, State::Starting, "");
+                self.episode.is_adopted = is_adopted;
+            }
             State::Starting | State::Healthy | State::Failed => self.hear_check(now, seen),
         }
     }

@@ -94,6 +94,8 @@ pub struct Ends {
     pub exits: u64,
     /// Describes the last end.
     pub why: String,
+    /// The program has exited in order, which its service has not noticed, and nothing has started it again.
+    pub is_gone: bool,
 }
 
 impl Ends {

@@ -63,8 +63,9 @@ impl Observation<'_> {
         }
         let recent = || self.problems.iter().filter(|other| !self.is_forgotten(other));
         let is_drained = recent().any(|other| other.kind == Kind::NodeDrained && other.node == problem.node);
-        let is_under_maintenance =
-            problem.kind.topic() == Topic::Pbx && recent().any(|other| other.kind == Kind::MaintenanceOn);
+        // A restart that somebody has requested has its own limit, after which it is another problem.
+        let is_worked_on = problem.kind.topic() == Topic::Pbx
+            && recent().any(|other| matches!(other.kind, Kind::MaintenanceOn | Kind::UnitRestarting));
         let is_away = !problem.needs_action || problem.kind.has(Mark::Absence);
         let limit_ms = if problem.is_planned {
             PLANNED_MS
@@ -73,7 +74,7 @@ impl Observation<'_> {
         } else {
             TRANSIENT_MS
         };
-        let is_transient = !problem.needs_action && (is_under_maintenance || age_ms < limit_ms);
+        let is_transient = !problem.needs_action && (is_worked_on || age_ms < limit_ms);
         let is_expected_absence = is_drained && is_away && problem.severity < Severity::Critical;
         if is_intended(problem) || is_transient || is_expected_absence {
             Severity::Info
@@ -313,6 +314,18 @@ mod tests {
         let restart = Draft::new(kind::UNIT_RESTARTED, Severity::Warning, String::new());
         journal.merge(vec![record_of(&Event::new(restart, "pbx", "n1", 0))], 0);
         run(&mut tracker, &journal, 20, &starting, &[]);
+        assert_eq!(journal.open_problems().last().unwrap().severity, Severity::Critical);
+    }
+
+    #[test]
+    fn a_requested_restart_is_no_alarm_within_its_limit_even_after_a_failure() {
+        let (mut tracker, journal) = (Tracker::default(), Journal::new());
+        let failure = Draft::new(kind::UNIT_RESTARTED, Severity::Warning, String::new());
+        journal.merge(vec![record_of(&Event::new(failure, "pbx", "n1", 0))], 0);
+        let down = |kind| Problem::new(kind, "down").severity(Severity::Critical);
+        run(&mut tracker, &journal, 380, &[down(Kind::UnitRestarting)], &[]);
+        assert_eq!(journal.open_problems().last().unwrap().severity, Severity::Info);
+        run(&mut tracker, &journal, 9, &[down(Kind::UnitRestartOverdue)], &[]);
         assert_eq!(journal.open_problems().last().unwrap().severity, Severity::Critical);
     }
 

@@ -4,7 +4,8 @@
 //!    a failed login.
 //! 2. If none does, the last service that listens on TCP gets a probe that only connects. The others are spared that,
 //!    because a database logs each such connection.
-//! 3. If no service gets a probe, the operator must accept that, unless all run and listen on nothing.
+//! 3. Without a SIP probe, the operator must accept a service that has no process. Without any probe, the same goes for
+//!    one that listens.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -17,6 +18,7 @@ use procfs::net::{TcpState, UdpState};
 
 use crate::server::preflight::network::is_local;
 
+const SIP_KEY: &str = "health_sip";
 /// No other port gets a SIP request, because it may belong to a call or to another protocol.
 const SIP_PORTS: RangeInclusive<u16> = 5000..=7999;
 /// At most this many sockets of a service are tried.
@@ -47,11 +49,12 @@ pub(crate) fn derive(
 ) -> Result<Vec<Option<String>>> {
     let sockets = names.iter().map(|name| sockets_of(name)).collect::<Result<Vec<_>>>()?;
     let lines = choose(&sockets, vip, is_local(vip), passes);
-    if !is_none_accepted && lines.iter().all(Option::is_none) {
+    let has_sip = lines.iter().flatten().any(|line| line.starts_with(SIP_KEY));
+    if !is_none_accepted && !has_sip {
         for (name, sockets) in names.iter().zip(&sockets) {
             let cause = match services::processes(name)?.is_empty() {
-                true => "does not run. Start it",
-                false if sockets.is_empty() => continue,
+                true => "has no process. Start the PBX with systemctl",
+                false if sockets.is_empty() || lines.iter().any(Option::is_some) => continue,
                 false => "answers no probe at the VIP or on loopback. Describe it with --units",
             };
             bail!(
@@ -120,8 +123,8 @@ fn sip(sockets: &[Socket], vip: IpAddr, has_vip: bool) -> Vec<Candidate> {
         let transports = if socket.is_tcp { &["tcp", "tls"][..] } else { &["udp"] };
         for transport in transports {
             candidates.extend([";method=CANCEL", ""].map(|method| Candidate {
-                line: format!("health_sip = \"{transport}:{target}{method}\""),
-                trial: format!("health_sip = \"{transport}:{trial}{method}\""),
+                line: format!("{SIP_KEY} = \"{transport}:{target}{method}\""),
+                trial: format!("{SIP_KEY} = \"{transport}:{trial}{method}\""),
             }));
         }
     }

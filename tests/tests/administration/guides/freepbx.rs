@@ -43,6 +43,7 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     assert!(!sh(n1, "holdfast events").contains("unit-restarted"));
     a_crash_under_safe_asterisk_is_an_event(n1);
     a_database_without_a_free_connection_is_only_an_alarm(n1);
+    a_start_from_a_shell_ends_a_stop_and_an_orderly_exit_is_no_failure(n1);
 
     let job = "SHELL=/bin/bash\n* * * * * echo ran in $BASH >/var/tmp/job";
     sh(
@@ -109,6 +110,17 @@ fn a_crash_under_safe_asterisk_is_an_event(node: &Machine) {
     wait_output(node, "holdfast events", "unit asterisk has crashed");
     sh(node, "holdfast wait; holdfast clear");
     assert_eq!(sh(node, "pgrep --exact safe_asterisk"), script, "its start was killed");
+}
+
+fn a_start_from_a_shell_ends_a_stop_and_an_orderly_exit_is_no_failure(node: &Machine) {
+    sh(node, "systemctl stop freepbx");
+    wait_output(node, "holdfast status || true", "unit-stopped");
+    sh(node, "sleep 2; fwconsole start");
+    ordinary::wait_ok(node);
+    sh(node, "sleep 15; rasterisk -rx 'core stop now' || true");
+    wait_output(node, "systemctl show --property SubState freepbx", "exited");
+    ordinary::wait_ok(node);
+    assert!(!sh(node, "holdfast events").contains("restarted in place"));
 }
 
 fn a_database_without_a_free_connection_is_only_an_alarm(node: &Machine) {

@@ -53,7 +53,10 @@ fn what_a_stop_leaves_and_what_a_shell_starts_ends_with_its_unit() {
 
     sh(n1, &format!("{START_DAEMON} >/dev/null; holdfast pbx restart pbx"));
     assert_eq!(sleepers(n1), "1001 1003");
-    sh(n1, &format!("{START_DAEMON} >/dev/null; holdfast switchover n2"));
+    let job = format!("{START_DAEMON}; exec sleep infinity");
+    sh(n1, &format!("systemd-run --unit crond sh -c '{job}'"));
+    wait_output(n1, "ps -C sleep -o args=", "1002");
+    sh(n1, "holdfast switchover n2");
     assert_eq!([n1, n2].map(sleepers), ["1003", "1001"]);
 
     sh(n1, &format!("{START_DAEMON} >/dev/null"));
@@ -77,7 +80,7 @@ fn a_service_gets_a_probe_from_its_sockets_and_is_restarted_when_it_hangs() {
         systemctl stop asterisk",
     );
     let migrate = format!("holdfast migrate /etc/asterisk /var/lib/asterisk --service asterisk --vip {VIP}/24 --yes");
-    refused(n1, &migrate, "asterisk does not run");
+    refused(n1, &migrate, "asterisk has no process");
     sh(
         n1,
         "systemctl start asterisk; until asterisk -rx 'core waitfullybooted'; do sleep 1; done",

@@ -114,7 +114,21 @@ fn a_unit_serves_from_the_moment_that_it_answers(random: &mut Random) -> Verdict
         "status has waited for systemd",
     )?;
     node.run(90_000);
-    start(&mut node, random)
+    start(&mut node, random)?;
+    node.services[PBX].request_restart();
+    require(
+        node.run_until(20_000, |node| !node.is_healthy()),
+        "nothing has restarted",
+    )?;
+    require(
+        node.run_until(45_000, Node::is_healthy),
+        "a restart has waited for systemd",
+    )?;
+    node.run(90_000);
+    require(
+        node.is_healthy() && node.is_untouched(),
+        "a restart was taken for a failure",
+    )
 }
 
 fn orderly_restarts_are_no_faults(random: &mut Random) -> Verdict {

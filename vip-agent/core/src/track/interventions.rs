@@ -8,6 +8,7 @@ use crate::Goal;
 use crate::clock::{Now, UnixMs};
 use crate::interventions::WHOLE;
 use crate::lease::Facts;
+use crate::unit::observation::Observation;
 use crate::unit::{Check, Intervention, Seen, State};
 
 impl UnitTracker {
@@ -44,6 +45,17 @@ impl UnitTracker {
                 .observe(part, Some(intervention), true, self.goal != Goal::Kill, now);
             // A check that is under way may have seen the earlier state.
             self.check_anew();
+        }
+    }
+
+    /// Removes an intervention from the observation if the unit serves again, whatever systemd reports.
+    pub(super) fn drop_ended_intervention(&mut self, observation: &mut Observation) {
+        self.is_start_serving = observation.intervention == Some(Intervention::Restart)
+            && observation.do_all_probes_pass()
+            && (self.is_start_serving || observation.is_launched());
+        // Before the unit is stopped, the daemons that answer may be those that the stop is still ending.
+        if self.is_start_serving || (self.state == State::Stopped && observation.serves_outside()) {
+            observation.intervention = None;
         }
     }
 

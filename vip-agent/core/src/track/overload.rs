@@ -54,7 +54,7 @@ impl UnitTracker {
     fn is_refusing(&self) -> bool {
         let have_come_up = self.probes.counted_subjects().all(|subject| match subject {
             Some(service) => self.services.has_come_up(service),
-            None => self.state == State::Healthy,
+            None => self.state == State::Healthy || self.episode.is_adopted,
         });
         have_come_up && self.probes.counted_causes().all(|cause| *cause != ProbeCause::Unit)
     }

@@ -231,6 +231,9 @@ impl UnitTracker {
         if self.episode.is_restart_counted && (self.has_ended() || self.episode.start_error.is_some()) {
             // Nothing else has restarted the unit after its end, for which the budget has been settled.
             self.begin_restart(why, step);
+        } else if self.episode.is_gone && self.state == State::Healthy {
+            // An orderly exit does not use the budget.
+            self.begin_restart(why, step);
         } else if remedy == Remedy::Nothing {
             // The failing probe is probably wrong.
             self.judged_from = now;

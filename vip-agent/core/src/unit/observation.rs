@@ -10,6 +10,7 @@
 //! 6. A start that somebody else has requested is left alone for the start timeout, and for at least 90 seconds.
 //! 7. A service whose program has been launched is healthy as soon as it passes its probes, even if systemd is still
 //!    starting it.
+//! 8. A service that is down is healthy if daemons of its user pass its probes, as after a start from a shell.
 
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ pub enum Reported {
     Seen(Seen),
     /// The unit is not running, for this reason, and nothing is about to start it.
     Dead(String),
+    /// Like `Dead`, but daemons of the unit's user run outside the service.
+    Outside(String),
     /// systemd has launched the service's program, and waits until that reports success.
     Launched(String),
     /// systemd is in any other part of a start or a stop.
@@ -112,7 +115,12 @@ impl From<Seen> for Observation {
 impl Observation {
     /// Returns true if the unit is reported as up, whatever its probes find.
     pub fn is_up(&self) -> bool {
-        self.reported == Reported::Seen(Seen::Healthy)
+        self.reported == Reported::Seen(Seen::Healthy) || self.serves_outside()
+    }
+
+    /// Returns true if rule 8 applies.
+    pub(crate) fn serves_outside(&self) -> bool {
+        matches!(self.reported, Reported::Outside(_)) && self.do_all_probes_pass()
     }
 
     /// Returns true if systemd is still starting the service, whatever its probes find.
@@ -134,21 +142,21 @@ impl Observation {
         self.probes.iter().filter_map(|result| result.as_ref().err())
     }
 
-    fn do_all_probes_pass(&self) -> bool {
+    pub(crate) fn do_all_probes_pass(&self) -> bool {
         !self.probes.is_empty() && self.failures().next().is_none()
     }
 
-    /// Applies rules 1 to 3 and 7. A failing probe is left out here, because `Probes` decides later whether it counts.
+    /// Applies rules 1 to 3, 7 and 8. A failing probe is left out here, because `Probes` decides later whether it counts.
     fn state(&self) -> Seen {
         let do_all_probes_pass = self.do_all_probes_pass();
         let does_a_probe_tell = do_all_probes_pass || self.failures().any(|failure| !failure.is_inconclusive);
         match &self.reported {
             Reported::Seen(Seen::Unclear(_)) if does_a_probe_tell => Seen::Healthy,
             Reported::Seen(seen) => seen.clone(),
-            Reported::Launched(_) if do_all_probes_pass => Seen::Healthy,
+            Reported::Launched(_) | Reported::Outside(_) if do_all_probes_pass => Seen::Healthy,
             Reported::Launched(why) | Reported::InTransition(why) => Seen::Unhealthy(why.clone()),
             Reported::StoppedByStatus(why) if do_all_probes_pass => Seen::Unhealthy(why.clone()),
-            Reported::StoppedByStatus(_) | Reported::Dead(_) => Seen::NotRunning,
+            Reported::StoppedByStatus(_) | Reported::Dead(_) | Reported::Outside(_) => Seen::NotRunning,
         }
     }
 
@@ -164,10 +172,15 @@ impl Observation {
     }
 
     /// Returns the result of the check. `was_up` is true if an observation since the unit's start has found it up.
-    pub fn verdict(self, policy: &Unit, was_up: bool) -> Check {
+    pub fn verdict(mut self, policy: &Unit, was_up: bool) -> Check {
+        // Daemons that have served get as many failed probes as a service.
+        if was_up && matches!(self.reported, Reported::Outside(_)) {
+            self.reported = Reported::Seen(Seen::Healthy);
+        }
         let mut check = Check::from(self.state());
         check.death = match &self.reported {
             Reported::Dead(why) => Some(why.clone()),
+            Reported::Outside(why) if check.seen == Seen::NotRunning => Some(why.clone()),
             Reported::StoppedByStatus(why) if was_up && check.seen == Seen::NotRunning => Some(why.clone()),
             _ => None,
         };

@@ -6,6 +6,7 @@
 //! 2. A second script may be left over, whose Asterisk exits each time because another one runs. Only the oldest
 //!    Asterisk is followed.
 //! 3. `core restart` executes the program again in the same process. That counts as a graceful exit and a new start.
+//! 4. If the script is gone too, Asterisk has exited in order, as after `core stop now`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -43,6 +44,8 @@ struct Watch {
     child: Option<Found>,
     /// The stack address of each Asterisk in the last scan.
     stacks: BTreeMap<Process, u64>,
+    /// Rule 4 applies to the last scan.
+    is_gone: bool,
     /// This flag and the next stay set until they are reported.
     has_crashed: bool,
     has_restarted: bool,
@@ -59,6 +62,7 @@ impl Watch {
             stacks.insert(asterisk.process.clone(), asterisk.stack);
         }
         self.stacks = stacks;
+        self.is_gone = self.child.is_some() && found.is_empty();
 
         // The same script with another child shows a crash.
         let script = self.child.as_ref().and_then(|child| child.script.clone());
@@ -99,6 +103,7 @@ impl AsteriskWatch {
         let Some(mut watch) = self.0.try_lock() else {
             return;
         };
+        ends.is_gone = watch.is_gone;
         if std::mem::take(&mut watch.has_restarted) {
             let is_crash = false;
             ends.record(is_crash, "Asterisk is restarting itself".to_owned());

@@ -12,7 +12,7 @@ use holdfast_health::status::parity::OpenFiles;
 use rustix::process::{Signal, kill_process};
 use tokio::time::Instant;
 use tracing::warn;
-use vip_agent_core::{Intervention, Observation, Seen};
+use vip_agent_core::{Intervention, Observation, Reported, Seen};
 
 use super::adopted::Adopted;
 use super::{POLL, Systemd, journal};
@@ -185,7 +185,10 @@ impl UnitKind for Service {
         if reading.is_up() {
             self.systemd.remember_cgroup().await;
         }
-        reading.report(&self.systemd.unit).into()
+        match reading.report(&self.systemd.unit) {
+            Reported::Dead(why) if self.adopted.runs() => Reported::Outside(why).into(),
+            reported => reported.into(),
+        }
     }
 
     /// The kernel may still show that a service has ended while systemd does not answer.
