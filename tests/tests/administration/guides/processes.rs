@@ -51,6 +51,10 @@ fn what_a_stop_leaves_and_what_a_shell_starts_ends_with_its_unit() {
     wait_ok(n1);
     assert_eq!(sleepers(n1), "1001 1003");
 
+    // A script that found its program still running would start nothing.
+    sh(n1, "systemctl restart pbx; holdfast wait");
+    assert_eq!(sleepers(n1), "1001 1003");
+
     sh(n1, &format!("{START_DAEMON} >/dev/null; holdfast pbx restart pbx"));
     assert_eq!(sleepers(n1), "1001 1003");
     let job = format!("{START_DAEMON}; exec sleep infinity");

@@ -70,7 +70,7 @@ impl Service {
     }
 
     /// Ends the service's previous run. A script that found its program still running would start nothing.
-    async fn end_previous_run(&self) -> Result<()> {
+    pub(super) async fn end_previous_run(&self) -> Result<()> {
         let began = Instant::now();
         while let Some(cgroup) = self.remains().await? {
             if began.elapsed() >= PREVIOUS_RUN_ENDS_WITHIN {

@@ -15,6 +15,8 @@ use crate::pbx::units::kind::Reporter;
 
 /// How long a request waits for a new agent to learn its role.
 const ROLE_KNOWN_WITHIN: Duration = Duration::from_secs(5);
+/// A killed process of the previous run lasts longer only if it is stuck in the kernel.
+const PREVIOUS_RUN_GONE_WITHIN: Duration = Duration::from_secs(30);
 const LISTEN_AGAIN: Duration = Duration::from_secs(5);
 
 impl Service {
@@ -79,6 +81,8 @@ impl Service {
         if let Some(why) = unit.cluster.role_state().refuses_start(&unit.name, requester) {
             return Err(Error::unhealthy(why));
         }
+        // The start goes on if systemd does not answer, because skipping it would leave the service down for certain.
+        let _ = tokio::time::timeout(PREVIOUS_RUN_GONE_WITHIN, self.end_previous_run()).await;
         unit.binds.prepare(&unit.name).await?;
         let may_upgrade = requester == Requester::ByName;
         unit.version
