@@ -52,6 +52,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             ".holdfast.setup.BackupSettings",
             ".holdfast.control.SharedFile",
             ".holdfast.software.Entry",
+            ".holdfast.software.UsedCopy",
             ".holdfast.setup.EnrolRequest",
             ".holdfast.setup.MigrateRequest",
             ".holdfast.control.Configuration",

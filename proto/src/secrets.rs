@@ -6,7 +6,7 @@ use crate::configure::{ApplyRequest, PrepareRequest};
 use crate::control::{Configuration, JoinToken, SharedFile};
 use crate::joining::{Credentials, RedeemRequest};
 use crate::setup::{BackupSettings, EnrolRequest, MigrateRequest};
-use crate::software::Entry;
+use crate::software::{Entry, UsedCopy};
 
 macro_rules! opaque_debug {
     ($($message:ident),*) => {$(
@@ -29,5 +29,6 @@ opaque_debug!(
     MigrateRequest,
     PrepareRequest,
     RedeemRequest,
-    SharedFile
+    SharedFile,
+    UsedCopy
 );

@@ -82,7 +82,9 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
 
 /// Runs the loop on the calling thread. Returns true if no unit is left for the next agent.
 fn run_thread(config: &Config, shutdown: Shutdown, helpers: Helpers) -> Result<bool> {
-    realtime::ask_for_priority();
+    if let Err(error) = realtime::ask_for_priority(realtime::OF_VIP) {
+        warn!(%error, "cannot get real-time priority, so the VIP may expire on a busy machine; set LimitRTPRIO=10");
+    }
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(Error::io("starting a runtime"))?;
     runtime.block_on(async { Agent::new(config, helpers).await?.run(shutdown).await })
@@ -235,6 +237,7 @@ impl Agent {
             events: helpers.event_sender.clone(),
             reach: helpers.checker.inputs.clone(),
             reload_requests: helpers.reload_requests.clone(),
+            cluster: helpers.cluster.clone(),
         };
         let mut agent = Self {
             core,

@@ -28,7 +28,8 @@ impl Notify {
     pub(crate) fn start(timers: &Timers) -> Result<Self> {
         let (queue, states) = sync_channel(16);
         let thread = thread::Builder::new().name("notify".to_owned()).spawn(move || {
-            realtime::ask_for_priority();
+            // The thread that renews the VIP logs the same failure.
+            let _ = realtime::ask_for_priority(realtime::OF_VIP);
             for state in states {
                 if let Err(error) = sd_notify::notify(&[state]) {
                     warn!(%error, "cannot notify systemd");

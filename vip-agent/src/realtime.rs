@@ -6,6 +6,9 @@
 use rustix::mm::{MlockAllFlags, mlockall};
 use tracing::warn;
 
+/// The priority of the thread that renews the VIP.
+pub(crate) const OF_VIP: i32 = 10;
+
 /// Reads the whole program into memory and keeps it there, so that code that runs for the first time, such as fencing,
 /// never waits for a disk. Call it before starting threads, whose stacks would otherwise be allocated in full.
 pub fn lock_memory() {
@@ -16,14 +19,14 @@ pub fn lock_memory() {
 }
 
 /// Requests real-time priority for the calling thread. The threads and processes that it starts get normal priority.
-pub(crate) fn ask_for_priority() {
+pub(crate) fn ask_for_priority(sched_priority: i32) -> std::io::Result<()> {
     // SAFETY: sched_param is plain data and outlives the call; 0 names the calling thread.
     let done = unsafe {
-        let parameter = libc::sched_param { sched_priority: 10 };
+        let parameter = libc::sched_param { sched_priority };
         libc::sched_setscheduler(0, libc::SCHED_RR | libc::SCHED_RESET_ON_FORK, &raw const parameter)
     };
     if done != 0 {
-        let error = std::io::Error::last_os_error();
-        warn!(%error, "cannot get real-time priority, so the VIP may expire on a busy machine; set LimitRTPRIO=10");
+        return Err(std::io::Error::last_os_error());
     }
+    Ok(())
 }

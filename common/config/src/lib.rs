@@ -52,6 +52,7 @@ pub mod tls;
 pub mod tls_files;
 mod types;
 mod units;
+pub mod used_files;
 pub mod version;
 mod vip;
 mod watchdog;

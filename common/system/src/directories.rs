@@ -6,6 +6,46 @@ use std::path::{Path, PathBuf};
 
 use crate::safe_path::RootedPath;
 
+/// Many programs keep files directly in these directories.
+const SHARED: [&str; 22] = [
+    "/",
+    "/etc",
+    "/etc/default",
+    "/home",
+    "/media",
+    "/mnt",
+    "/opt",
+    "/root",
+    "/srv",
+    "/usr",
+    "/usr/local",
+    "/usr/local/bin",
+    "/usr/local/etc",
+    "/usr/local/lib",
+    "/usr/local/sbin",
+    "/usr/local/share",
+    "/usr/share",
+    "/var",
+    "/var/lib",
+    "/var/local",
+    "/var/opt",
+    "/var/spool",
+];
+/// These, and all directories in them, belong to the server.
+const SHARED_TREES: [&str; 11] = [
+    "/etc/holdfast",
+    "/etc/pki",
+    "/etc/ssh",
+    "/etc/ssl",
+    "/etc/systemd",
+    "/usr/bin",
+    "/usr/lib",
+    "/usr/lib64",
+    "/usr/libexec",
+    "/usr/local/share/ca-certificates",
+    "/usr/sbin",
+];
+
 /// Returns the paths of a directory's entries, or nothing if it cannot be read.
 pub fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     std::fs::read_dir(directory)
@@ -19,6 +59,15 @@ pub fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 pub fn is_in_system(path: &Path) -> bool {
     let is_below = |top: &&str| path.starts_with(top);
     ["/bin", "/lib", "/sbin", "/usr"].iter().any(is_below) && !is_below(&"/usr/local")
+}
+
+/// Returns true for a directory that the PBX shares with the rest of the server, so that its contents as a whole must
+/// be neither replicated nor copied.
+pub fn is_shared(directory: &Path) -> bool {
+    let is_home = directory.parent() == Some(Path::new("/home"));
+    is_home
+        || SHARED.iter().any(|shared| directory == Path::new(shared))
+        || SHARED_TREES.iter().any(|tree| directory.starts_with(tree))
 }
 
 /// Creates `copy` and the missing directories above it. Each gets the owner and the mode of the directory that lies as
@@ -41,6 +90,16 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    #[test]
+    fn system_directories_and_homes_are_shared() {
+        for directory in ["/etc", "/etc/ssl/private", "/home/asterisk", "/usr/lib/odbc"] {
+            assert!(is_shared(directory.as_ref()), "{directory}");
+        }
+        for directory in ["/etc/letsencrypt", "/opt/scripts", "/home/asterisk/bin"] {
+            assert!(!is_shared(directory.as_ref()), "{directory}");
+        }
+    }
 
     #[test]
     fn a_private_parent_stays_private() {

@@ -13,6 +13,8 @@ pub mod jobs;
 pub mod links;
 pub mod logging;
 pub mod mounts;
+pub mod named_paths;
+pub mod packages;
 pub mod processes;
 pub mod program;
 pub mod readers;

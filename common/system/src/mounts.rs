@@ -6,6 +6,28 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
 const DRBD_MAJOR: u32 = 147;
+/// These file systems keep nothing through a reboot, are shared between servers, or are Holdfast's own.
+const NOT_LOCAL: [&str; 19] = [
+    "9p",
+    "autofs",
+    "bpf",
+    "ceph",
+    "cgroup",
+    "cifs",
+    "devtmpfs",
+    "fuse.",
+    "fuseblk.",
+    "gfs2",
+    "hugetlbfs",
+    "mqueue",
+    "nfs",
+    "ocfs2",
+    "proc",
+    "ramfs",
+    "smb",
+    "sysfs",
+    "tmpfs",
+];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mount {
@@ -54,6 +76,11 @@ impl Mount {
         self.kind.ends_with(".holdfast")
     }
 
+    /// Returns true if the files last, and only this server has them.
+    pub fn is_local(&self) -> bool {
+        !NOT_LOCAL.iter().any(|kind| self.kind.starts_with(kind))
+    }
+
     /// Returns the device number in the kernel's own encoding, which also names a FUSE connection in /sys.
     pub fn device(&self) -> u32 {
         self.major << 20 | self.minor
@@ -72,6 +99,12 @@ impl Mount {
     pub fn locate(&self, path: &Path) -> Option<Location> {
         let below = path.strip_prefix(&self.point).ok()?;
         Some(Location(self.device(), self.root.join(below)))
+    }
+
+    /// Returns the path at which this mount shows a location, if it does.
+    pub fn path_of(&self, location: &Location) -> Option<PathBuf> {
+        let below = location.1.strip_prefix(&self.root).ok()?;
+        (location.0 == self.device()).then(|| self.point.iter().chain(below).collect())
     }
 }
 
@@ -109,6 +142,19 @@ pub fn containing<'a>(path: &Path, table: &'a [Mount]) -> Option<&'a Mount> {
 /// Returns true if this process sees a mount at `path`, which must have no symbolic links.
 pub fn is_point(path: &Path) -> bool {
     own().is_ok_and(|table| table.iter().any(|mount| mount.point == path))
+}
+
+/// Returns true if this text of /etc/fstab mounts something at the mount's point during each boot.
+pub fn is_mounted_at_boot(fstab: &str, mount: &Mount) -> bool {
+    fstab
+        .lines()
+        .any(|line| match Vec::from_iter(line.split_whitespace())[..] {
+            [source, point, _, options, ..] if !source.starts_with('#') => {
+                let is_on_demand = |option| ["noauto", "x-systemd.automount"].contains(&option);
+                unescape(point.as_bytes()) == mount.point && !options.split(',').any(is_on_demand)
+            }
+            _ => false,
+        })
 }
 
 /// Returns where the whole hierarchy of cgroup v2 is mounted.

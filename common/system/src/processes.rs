@@ -1,6 +1,6 @@
 //! Finds out from /proc which files a process uses. No request reaches FUSE or NFS, so a mount that hangs does no harm.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -13,27 +13,17 @@ use rustix::process::Pid;
 use crate::mounts::{self, Mount};
 use crate::{directories, transient};
 
-/// These file systems keep nothing through a reboot, are shared between servers, or are Holdfast's own.
-const NOT_LOCAL: [&str; 18] = [
-    "9p",
-    "bpf",
-    "ceph",
-    "cgroup",
-    "cifs",
-    "devtmpfs",
-    "fuse.",
-    "fuseblk.",
-    "gfs2",
-    "hugetlbfs",
-    "mqueue",
-    "nfs",
-    "ocfs2",
-    "proc",
-    "ramfs",
-    "smb",
-    "sysfs",
-    "tmpfs",
-];
+/// What a process does with a file. Of several uses, the greatest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Use {
+    Read,
+    /// It writes a log or a temporary file.
+    Scratch,
+    /// It has written the file and closed it.
+    Written,
+    /// It keeps the file open for writing, and the file is neither a log nor temporary.
+    Data,
+}
 
 /// A process, as its directory in /proc. It may end at any time, and then has no files.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,7 +59,7 @@ impl OpenFile {
 
     /// The link's own mode tells how the file was opened.
     fn is_written(&self) -> bool {
-        self.is_regular && self.link.symlink_metadata().is_ok_and(|it| it.mode() & 0o200 != 0)
+        self.link.symlink_metadata().is_ok_and(|it| it.mode() & 0o200 != 0)
     }
 }
 
@@ -118,7 +108,7 @@ impl Process {
     }
 
     pub fn cgroups(&self) -> Cgroups {
-        Cgroups(self.text("cgroup").split(['/', '\n']).map(str::to_owned).collect())
+        Cgroups::parse(&self.text("cgroup"))
     }
 
     pub fn shares_mounts(&self) -> io::Result<bool> {
@@ -135,9 +125,9 @@ impl Process {
         links.filter_map(OpenFile::behind)
     }
 
-    /// Returns the files on this server's own disks that the process has open for writing, apart from temporary files and
-    /// logs. `host` is the server's mount table. A container's volumes are left out, because its compose file names them.
-    pub fn written_local_files(&self, host: &[Mount]) -> BTreeSet<PathBuf> {
+    /// Returns the files on this server's own disks that the process has open. `host` is the server's mount table. A
+    /// container's volumes are left out, because its compose file names them.
+    pub fn local_files(&self, host: &[Mount]) -> BTreeMap<PathBuf, Use> {
         let own = match self.shares_mounts() {
             Ok(false) => mounts::of(&self.0).unwrap_or_default(),
             _ => Vec::new(),
@@ -145,15 +135,26 @@ impl Process {
         let is_container = !own.is_empty() && self.cgroups().container().is_some();
         let is_local = |file: &OpenFile| {
             let mount = host.iter().chain(&own).find(|it| it.id == file.mount);
-            mount.is_some_and(|it| {
-                !NOT_LOCAL.iter().any(|kind| it.kind.starts_with(kind)) && (!is_container || it.point == Path::new("/"))
-            })
+            mount.is_some_and(|it| it.is_local() && (!is_container || it.point == Path::new("/")))
         };
-        let written = self.open_files().filter(|file| is_local(file) && file.is_written());
-        written
-            .filter(|file| !self.is_transient(file))
-            .map(|file| file.path)
-            .collect()
+        let mut found = BTreeMap::new();
+        for file in self.open_files().filter(|file| file.is_regular && is_local(file)) {
+            let usage = match file.is_written() {
+                false => Use::Read,
+                true if self.is_transient(&file) => Use::Scratch,
+                true => Use::Data,
+            };
+            let known = found.entry(file.path).or_insert(usage);
+            *known = usage.max(*known);
+        }
+        found
+    }
+
+    /// Returns the program, its libraries and the other files that the process has mapped. This can wait for a process
+    /// that is stuck on a mount.
+    pub fn mapped_files(&self) -> BTreeSet<PathBuf> {
+        let links = directories::entries(&self.0.join("map_files"));
+        links.filter_map(|link| fs::read_link(link).ok()).collect()
     }
 
     /// A database may keep its redo log in a directory named `logs`, but does not open it for appending.
@@ -173,9 +174,23 @@ impl Process {
 }
 
 /// The parts of a process's cgroup paths.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cgroups(Vec<String>);
 
 impl Cgroups {
+    /// Parses a process's file `cgroup`.
+    pub fn parse(text: &str) -> Self {
+        Self(text.split(['/', '\n']).map(str::to_owned).collect())
+    }
+
+    /// Returns true if the process is in or below the cgroup with this directory. Its last two names identify it.
+    pub fn is_within(&self, directory: &Path) -> bool {
+        let mut pairs = self.0.array_windows();
+        pairs.any(|[parent, name]| {
+            !parent.is_empty() && !name.is_empty() && directory.ends_with(Path::new(parent).join(name))
+        })
+    }
+
     pub fn contains(&self, name: &str) -> bool {
         self.0.iter().any(|group| group == name)
     }
@@ -252,9 +267,20 @@ mod tests {
         fs::remove_file(path("deleted")).unwrap();
         fs::write(path("prompt"), "").unwrap();
         let _read = fs::File::open(path("prompt")).unwrap();
-        let mut found = Process::with_id("self").written_local_files(&mounts::own().unwrap());
-        found.retain(|it| it.starts_with(top.path()));
+        let mut all = Process::with_id("self").local_files(&mounts::own().unwrap());
+        all.retain(|it, _| it.starts_with(top.path()));
+        assert_eq!((all[&path("prompt")], all[&path("pbx.log")]), (Use::Read, Use::Scratch));
+        all.retain(|_, usage| *usage == Use::Data);
+        let found = BTreeSet::from_iter(all.into_keys());
         assert_eq!(found, ["index", "logs/redo", "table"].map(path).into());
         assert_eq!(examples(&found), [path("index")]);
+    }
+
+    #[test]
+    fn a_cgroup_is_known_by_its_name_and_its_parents() {
+        let groups = Cgroups::parse("1:cpu:/\n0::/agent/pbx/workers\n");
+        assert!(groups.is_within("/sys/fs/cgroup/agent/pbx".as_ref()));
+        assert!(!groups.is_within("/sys/fs/cgroup/other/pbx".as_ref()));
+        assert!(!groups.is_within("/sys/fs/cgroup/agent/web".as_ref()));
     }
 }

@@ -1,6 +1,5 @@
 #!/bin/sh
-# Prints the directories in which a site changes its Asterisk, from Asterisk's own settings. The script $1 adds the files
-# that those settings name.
+# Prints the directories in which a site changes its Asterisk, from Asterisk's own settings.
 set -eu
 export LC_ALL=C
 file=/etc/asterisk/asterisk.conf
@@ -80,6 +79,8 @@ for directory in "$(setting astvarlibdir 'VarLib directory')" /var/lib/asterisk;
     [ ! -d "$directory" ] || report local "$directory/licenses"
 done
 
+# A mailbox with an e-mail address needs this program, which may not run for weeks.
 settings=$(setting astetcdir 'Configuration directory')
-scripts=$(setting astagidir 'AGI Scripts directory')
-sh "$1" "${settings:-/etc/asterisk}" "${scripts:-$data/agi-bin}"
+if grep --no-messages --invert-match -e @localhost -e '^\s*;' "${settings:-/etc/asterisk}/voicemail.conf" | grep --quiet '=.*,.*,.*@'; then
+    echo file /usr/sbin/sendmail
+fi

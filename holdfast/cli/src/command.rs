@@ -100,8 +100,8 @@ Example:
     /// Forget the PBX's failures and acknowledge past events, on all nodes
     ///
     /// Each unit gets its full restart budget, a failed unit is retried at once, and nodes on which the PBX failed may
-    /// become active again. This also accepts the missing ports, and the differences between the servers' routes and
-    /// settings, that status shows.
+    /// become active again. This also accepts the missing ports, and the differences between the servers' routes,
+    /// settings and files, that status shows.
     #[command(after_help = "Example:\n  holdfast clear")]
     Clear(Target),
     /// Drain, replace, move or remove a node, or renew its certificate

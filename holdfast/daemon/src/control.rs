@@ -132,8 +132,8 @@ impl Control for ControlService {
         let (events, stream) = mpsc::channel(64);
         match self.client_for_active_peer()? {
             None => {
-                let (local, peers) = (self.local.clone(), self.peers.clone());
-                tokio::spawn(crate::switchover::run(local, peers, request.into_inner(), events));
+                let recheck = self.status.recheck.clone();
+                tokio::spawn(crate::switchover::run(recheck, request.into_inner(), events));
             }
             Some(mut active) => forward(active.switchover(request.into_inner()).await?.into_inner(), events),
         }

@@ -28,6 +28,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use crate::readiness::Recheck;
+
 const POLL_EVERY: Duration = Duration::from_millis(50);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const MARKER_WITHIN: Duration = Duration::from_secs(30);
@@ -42,6 +44,7 @@ type Events = mpsc::Sender<Result<DrillEvent, Status>>;
 
 #[derive(Clone)]
 pub(crate) struct DrillService {
+    pub(crate) recheck: Recheck,
     pub(crate) register: Arc<Register>,
     pub(crate) local: Arc<LocalNode>,
     pub(crate) peers: Arc<Peers>,
@@ -62,9 +65,6 @@ impl Drill for DrillService {
         }
         let (events, stream) = mpsc::channel(16);
         if active == local.node().name {
-            self.peers.await_findings().await;
-            let dry_run = true;
-            local.handle.drill(dry_run).await.map_err(refusal)?;
             tokio::spawn(conduct(self.clone(), request.dry_run, events));
         } else {
             // The request names the active node, so that a node that is no longer active refuses it instead of
@@ -104,7 +104,15 @@ async fn conduct(service: DrillService, dry_run: bool, events: Events) {
         peers,
         register,
         monitor,
+        recheck,
     } = service;
+    recheck.run().await;
+    peers.await_findings().await;
+    let only_checks = true;
+    if let Err(why) = local.handle.drill(only_checks).await {
+        let _ = events.send(Err(refusal(why))).await;
+        return;
+    }
     if local.view().findings.contains(Finding::LeftAlone) {
         let node = &local.node().name;
         let clause = Finding::LeftAlone.clause();
@@ -123,6 +131,10 @@ async fn conduct(service: DrillService, dry_run: bool, events: Events) {
         register,
         events,
     };
+    // The dry run precedes the operator's confirmation.
+    for warning in recheck.warnings("").into_iter().filter(|_| dry_run) {
+        drill.report_step(warning);
+    }
     let had_dropped_writes = drill.local.handle.dropped().is_some();
     drill.local.drills.fetch_add(1, Ordering::SeqCst);
     let ended = if dry_run { Ok(()) } else { drill.run().await };

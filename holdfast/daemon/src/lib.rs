@@ -38,6 +38,7 @@ mod space;
 mod status;
 mod stop;
 mod switchover;
+mod used_files;
 mod waiting;
 mod wiring;
 

@@ -1,6 +1,5 @@
 //! Carries out `holdfast switchover` on the active node, and reports its steps.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_cluster::node::local::LocalNode;
@@ -13,6 +12,8 @@ use holdfast_replicator::node::SwitchoverError;
 use holdfast_system::clock::boottime_ms;
 use tokio::sync::mpsc;
 use tonic::Status;
+
+use crate::readiness::Recheck;
 
 /// How long a new active node may take until it serves.
 const SERVING_MS_MAX: u64 = 30_000;
@@ -38,12 +39,17 @@ async fn report_step(events: &Events, step: String) {
         .await;
 }
 
-pub(crate) async fn run(local: Arc<LocalNode>, peers: Arc<Peers>, request: SwitchoverRequest, events: Events) {
-    if !request.force && !await_turn(&local, &request.to, &events).await {
+pub(crate) async fn run(recheck: Recheck, request: SwitchoverRequest, events: Events) {
+    let Recheck { local, peers, .. } = &recheck;
+    if !request.force && !await_turn(local, &request.to, &events).await {
         return;
     }
+    recheck.run().await;
+    for warning in recheck.warnings(&request.to) {
+        report_step(&events, warning).await;
+    }
     peers.await_findings().await;
-    let _ = events.send(carry_out(&local, &peers, request, &events).await).await;
+    let _ = events.send(carry_out(local, peers, request, &events).await).await;
 }
 
 /// Requests the switchover and waits for its outcome. The replicator decides whether it is allowed, because the

@@ -66,6 +66,7 @@ use crate::repair::{self, RepairService, Repairer};
 use crate::replacement::Replacements;
 use crate::resync::{Offers, ResyncService};
 use crate::status::{self, Sources};
+use crate::used_files::UsedFiles;
 use crate::waiting::WaitingService;
 use crate::{classes, last_heard, procedures, readiness, software, space};
 
@@ -90,7 +91,20 @@ pub(crate) fn create(local: Arc<LocalNode>, monitor: Arc<Monitor>) -> Result<Arc
         register.clone(),
         backup.clone(),
     ));
+    let used_files = UsedFiles::new(
+        local.clone(),
+        peers.clone(),
+        register.clone(),
+        agent.clone(),
+        monitor.clone(),
+    );
     let parts = Sources {
+        recheck: readiness::Recheck {
+            local: local.clone(),
+            peers: peers.clone(),
+            agent: agent.clone(),
+            used_files: Arc::new(used_files),
+        },
         mounts: Arc::new(Mounts {
             local: local.clone(),
             agent: agent.clone(),
@@ -146,6 +160,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, replacements: &Replacements) -> (Rout
         register: register.clone(),
     }))
     .add_service(DrillServer::new(DrillService {
+        recheck: parts.recheck.clone(),
         monitor: parts.monitor.clone(),
         local: local.clone(),
         peers: peers.clone(),
@@ -161,6 +176,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, replacements: &Replacements) -> (Rout
         peers: peers.clone(),
         register: register.clone(),
         agent: parts.agent.clone(),
+        recheck: parts.recheck.clone(),
         sending: Arc::default(),
     }))
     .add_service(DiagnosticsServer::new(DiagnosticsService(local.clone())))
@@ -251,6 +267,7 @@ impl Tasks {
         tasks.spawn_restarting(&parts.agent, AgentLink::forward_orders);
         tasks.spawn_restarting(&parts.installer, ParticipantService::follow_decisions);
         tasks.spawn_restarting(&parts.local_files, LocalFilesService::watch);
+        tasks.spawn_restarting(&parts.recheck.used_files, UsedFiles::follow);
         tasks.spawn_restarting(parts, status::track);
         tasks.spawn_restarting(parts, |parts| {
             readiness::follow(parts.local.clone(), parts.peers.clone(), parts.agent.clone())

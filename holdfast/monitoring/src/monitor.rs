@@ -30,6 +30,7 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 const FRESH_MS: u64 = 5000;
 /// How long a stopping daemon waits for the history to be written. The limit matters if the disk hangs.
 const FLUSH_WITHIN_MS: u64 = 1000;
+const PATHS_PER_EVENT: usize = 20;
 
 /// The cluster's status at one moment.
 pub(crate) struct Snapshot {
@@ -208,6 +209,16 @@ impl Monitor {
     pub fn record_failed_drill(&self, why: &str) {
         let message = format!("the drill of {} failed: {}", self.node, printable(why));
         self.record(Draft::new(kind::DRILL_FAILED, Severity::Warning, message));
+    }
+
+    /// Records that this node has changed its own files to match those that the PBX uses on `source`.
+    pub fn record_used_files(&self, verb: &str, paths: &[std::path::PathBuf], source: &str) {
+        // An event has a limited size.
+        for group in paths.chunks(PATHS_PER_EVENT) {
+            let names = report::words::list(&Vec::from_iter(group.iter().map(holdfast_system::escape::path)));
+            let message = format!("{} {verb} {names}, to match {source}", self.node);
+            self.record(Draft::new(kind::FILES_COPIED, Severity::Info, message));
+        }
     }
 
     /// Returns when the units last became healthy on the active node, or 0.

@@ -103,6 +103,8 @@ impl Machine {
         command.arg("--machine").arg(unique_name(&self.dir));
         command.arg(format!("--bind={}:/var/lib/holdfast", self.dir.join("store").display()));
         command.args(["--boot", "--private-network", "--bind=/dev/fuse", "--capability=all"]);
+        // The agent records the files that the PBX opens.
+        command.arg("--system-call-filter=fanotify_init fanotify_mark");
         command.args(["--register=no", "--keep-unit", "--console=pipe"]);
         if self.dir.join("root/usr/bin/docker").exists() {
             // Docker needs these system calls, and cgroups that it can write to.

@@ -4,6 +4,7 @@
 //! for the core. The agent streams its reports back.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream;
@@ -20,6 +21,7 @@ use vip_agent_core::{AddressEvent, Event, Facts};
 
 use crate::clock;
 use crate::daemon::exit::{Daemon, PeerProcess, exited};
+use crate::pbx::units::ClusterView;
 
 /// The pause before a new attempt to connect. It doubles after each failure, up to `LONGEST_WAIT`.
 const FIRST_WAIT: Duration = Duration::from_millis(50);
@@ -36,6 +38,7 @@ pub(crate) struct Follower {
     pub reach: mpsc::UnboundedSender<Input>,
     /// Receives each new `config_revision`.
     pub reload_requests: watch::Sender<u64>,
+    pub cluster: Arc<ClusterView>,
 }
 
 impl Follower {
@@ -106,6 +109,7 @@ impl Follower {
                 peers = (message.vip_served_elsewhere, message.vip_unanswered);
                 self.send_peer_state(peers);
             }
+            self.cluster.request_recheck(message.recheck);
             if message.config_revision != 0 && message.config_revision != *self.reload_requests.borrow() {
                 self.reload_requests.send_replace(message.config_revision);
             }

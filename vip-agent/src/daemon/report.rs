@@ -97,6 +97,7 @@ impl Reporter {
             pid: self.pid,
             version: holdfast_config::version::full().to_owned(),
             log_lines_dropped: holdfast_system::logging::dropped_lines(),
+            rechecked: Some(inventory.rechecked.by_all()),
             images: inventory.images,
             versions: inventory.versions,
             surveyed_unix_ms: inventory.surveyed_unix_ms,

@@ -11,7 +11,7 @@ use procfs::FromReadSI as _;
 use procfs::net::{UdpNetEntries, UdpState};
 use tokio::task::spawn_blocking;
 
-use crate::pbx::units::Runner;
+use crate::pbx::units::{ClusterView, Runner};
 
 const EVERY: Duration = Duration::from_secs(8);
 /// By default the kernel gives the ports from here on to clients.
@@ -24,9 +24,13 @@ const REPORTED_MAX: usize = 128;
 type Sockets = BTreeMap<u64, Listener>;
 
 /// Scans the sockets every few seconds, and calls `report` each time. A socket is reported only if the previous scan
-/// has found it too, so that short-lived ones are left out. The PBX consists of the `critical` units.
-pub(crate) async fn watch(critical: Vec<Arc<Runner>>, report: impl Fn(Vec<Listener>)) {
+/// has found it too, so that short-lived ones are left out. The PBX consists of the `critical` units. `report` also gets
+/// the number of the last recheck that both scans have followed.
+pub(crate) async fn watch(critical: Vec<Arc<Runner>>, cluster: Arc<ClusterView>, report: impl Fn(Vec<Listener>, u64)) {
     let mut known = Sockets::new();
+    let mut rechecks = cluster.rechecks();
+    let mut answered = 0;
+    let mut asked = *rechecks.borrow_and_update();
     while let Ok(mut found) = spawn_blocking(read_sockets).await {
         let mut processes = Vec::new();
         let mut listeners = Vec::new();
@@ -60,9 +64,12 @@ pub(crate) async fn watch(critical: Vec<Arc<Runner>>, report: impl Fn(Vec<Listen
         listeners.sort_by_key(|listener| (listener.udp, listener.port, listener.address.clone(), listener.of_pbx));
         listeners.dedup();
         listeners.truncate(REPORTED_MAX);
-        report(listeners);
+        report(listeners, answered);
         known = found;
-        tokio::time::sleep(EVERY).await;
+        if std::mem::replace(&mut answered, asked) == asked {
+            let _ = tokio::time::timeout(EVERY, rechecks.changed()).await;
+            asked = *rechecks.borrow_and_update();
+        }
     }
 }
 

@@ -2,7 +2,6 @@
 
 mod excerpt;
 pub(crate) mod listeners;
-mod local_data;
 pub(crate) mod needs;
 mod ports;
 pub(crate) mod probes;
@@ -11,3 +10,4 @@ mod server;
 pub(crate) mod software;
 mod stale_users;
 pub(crate) mod units;
+mod used_files;

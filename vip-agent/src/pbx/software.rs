@@ -28,7 +28,7 @@ use crate::clock;
 use crate::pbx::needs::{Needs, unavailable};
 use crate::pbx::server::Server;
 use crate::pbx::units::{Binds, ClusterView, DropIns, Runner, UnitSet, certbot, misconfigured, packages};
-use crate::pbx::{listeners, local_data, ports, stale_users};
+use crate::pbx::{listeners, ports, stale_users, used_files};
 
 const EVERY: Duration = Duration::from_secs(5);
 const HOST_EVERY: Duration = Duration::from_secs(1);
@@ -53,6 +53,22 @@ pub(crate) struct Inventory {
     pub unbound: Vec<String>,
     /// When the last survey of the units began.
     pub surveyed_unix_ms: u64,
+    pub rechecked: Rechecked,
+}
+
+/// The last of the daemon's requests for a recheck that each check has answered.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(crate) struct Rechecked {
+    units: u64,
+    used_files: u64,
+    /// This is `None` if there is no critical unit, whose ports could be checked.
+    listeners: Option<u64>,
+}
+
+impl Rechecked {
+    pub(crate) fn by_all(self) -> u64 {
+        self.units.min(self.used_files).min(self.listeners.unwrap_or(u64::MAX))
+    }
 }
 
 /// Each check has a task of its own, so that one that hangs delays no other.
@@ -61,7 +77,7 @@ enum Check {
     Units,
     Host,
     DropIns,
-    LocalData,
+    UsedFiles,
     StaleUsers,
     /// The `check_command` of the unit with this id.
     Command(usize),
@@ -95,6 +111,7 @@ impl Inventory {
 pub(crate) struct Surveyor {
     vip: Option<Vip>,
     mount: PathBuf,
+    config: Config,
     server: Server,
     inventory: watch::Sender<Inventory>,
     drop_ins: Arc<Mutex<DropIns>>,
@@ -107,6 +124,7 @@ impl Surveyor {
         let surveyor = Self {
             vip: config.vip.clone().filter(|_| !config.never_serves()),
             mount: config.mount.path.clone(),
+            config: config.clone(),
             server: Server::new(config),
             inventory,
             drop_ins: Arc::default(),
@@ -142,7 +160,7 @@ impl Surveyor {
             .members
             .iter()
             .filter(|member| member.config.critical)
-            .map(|member| (member.config.clone(), member.runner.clone()))
+            .map(|member| member.runner.clone())
             .collect();
         self.server
             .require(needs.units.iter().flat_map(|unit| unit.requires.clone()));
@@ -165,9 +183,15 @@ impl Surveyor {
         let report = self.reporter(Check::DropIns);
         self.tasks
             .spawn(keep_drop_ins(self.drop_ins.clone(), binds.clone(), report));
-        let report = self.reporter(Check::LocalData);
+        let inventory = self.inventory.clone();
+        let report = move |faults, rechecked| {
+            inventory.send_modify(|inventory| {
+                inventory.set_faults(Check::UsedFiles, faults);
+                inventory.rechecked.used_files = rechecked;
+            });
+        };
         self.tasks
-            .spawn(local_data::watch(critical.clone(), cluster.clone(), report));
+            .spawn(used_files::Recorder::new(&self.config, units).run(report));
         self.inventory
             .send_modify(|inventory| inventory.faults.retain(|check, _| !matches!(check, Check::Command(_))));
         for member in units
@@ -181,19 +205,25 @@ impl Surveyor {
                 .spawn(async move { runner.watch_check_command(report).await });
         }
         let inventory = self.inventory.clone();
-        let report = move |found| inventory.send_modify(|inventory| inventory.listeners = found);
+        let report = move |found, rechecked| {
+            inventory.send_modify(|inventory| {
+                inventory.listeners = found;
+                inventory.rechecked.listeners = rechecked;
+            });
+        };
         let inventory = self.inventory.clone();
         let report_ports = move |found| inventory.send_modify(|inventory| inventory.tcp_ports = found);
         let report_users = self.reporter(Check::StaleUsers);
         if critical.is_empty() {
-            report(Vec::new());
+            report(Vec::new(), None);
             report_ports(None);
             report_users(Vec::new());
         } else {
-            let critical: Vec<_> = critical.into_iter().map(|(_, runner)| runner).collect();
             self.tasks.spawn(ports::watch(critical.clone(), report_ports));
-            self.tasks.spawn(stale_users::watch(binds, cluster, report_users));
-            self.tasks.spawn(listeners::watch(critical, report));
+            self.tasks
+                .spawn(stale_users::watch(binds, cluster.clone(), report_users));
+            let report = move |found, rechecked| report(found, Some(rechecked));
+            self.tasks.spawn(listeners::watch(critical, cluster, report));
         }
     }
 
@@ -244,8 +274,8 @@ async fn watch_host(binds: Arc<Binds>, cluster: Arc<ClusterView>, sender: watch:
     }
 }
 
-/// Surveys the units and reads the server's settings, every few seconds and whenever the data's recorded versions
-/// change.
+/// Surveys the units and reads the server's settings, every few seconds, whenever the data's recorded versions
+/// change, and at the daemon's request.
 async fn take_inventory(
     mut surveys: Vec<Survey>,
     needs: Arc<Needs>,
@@ -255,7 +285,9 @@ async fn take_inventory(
     sender: watch::Sender<Inventory>,
 ) {
     let mut changes = cluster.version_changes();
+    let mut rechecks = cluster.rechecks();
     while !sender.is_closed() {
+        let recheck = *rechecks.borrow_and_update();
         let began = clock::now().unix;
         let rounds = futures::future::join_all(surveys.iter_mut().map(Survey::round)).await;
         let needs = needs.clone();
@@ -289,9 +321,14 @@ async fn take_inventory(
             inventory.images = rounds.iter().flat_map(|round| round.images.clone()).collect();
             inventory.versions = rounds.iter().flat_map(|round| round.versions.clone()).collect();
             inventory.surveyed_unix_ms = began.0;
+            inventory.rechecked.units = recheck;
             inventory.fingerprint = fingerprint(&found.stamp, &inventory.software);
         });
-        let _ = tokio::time::timeout(EVERY, changes.changed()).await;
+        tokio::select! {
+            () = tokio::time::sleep(EVERY) => {}
+            _ = changes.changed() => {}
+            _ = rechecks.changed() => {}
+        }
     }
 }
 

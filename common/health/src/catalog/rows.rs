@@ -657,8 +657,8 @@ catalog! {
     PortMissing = "port-missing", Pbx, Alarm {
         text: "The PBX does not listen on a [TCP port](upgrades.md#ports-after-a-move) on which it listened before it \
             moved.",
-        advice: "Read the PBX's log. It may lack a certificate or an address on this server; `holdfast doctor` names \
-            the files that are not replicated. If the port was closed on purpose, run `holdfast clear`.",
+        advice: "Read the PBX's log. It may lack a certificate or an address on this server. If the port was closed on \
+            purpose, run `holdfast clear`.",
         marks: [NoObjection],
     }
     ServerDiffers = "server-differs", Host, Alarm {
@@ -668,7 +668,8 @@ catalog! {
         marks: [OfServer],
     }
     SoftwareDiffers = "software-differs", Pbx, Alarm {
-        text: "A standby has other images or files than the active node.",
+        text: "A server has other images than the active node, or lacks a package or a \
+            [file that the PBX uses](upgrades.md#files-that-the-pbx-uses).",
         advice: "Holdfast copies missing images. For files, run `holdfast pbx sync` on the active node, and for a \
             program, install the same package. Until then this node takes over only if no other is better, or with \
             `holdfast switchover --force`. See [Equal software](units.md#equal-software).",
@@ -752,6 +753,13 @@ catalog! {
             and that a failover leaves behind.",
         advice: "Take it in with `holdfast migrate --add DIR` on that node, or move it below the mount. If it is shared or \
             dispensable, add it to the unit's `local_data`.",
+        marks: [NoObjection],
+    }
+    FileCheckMissing = "file-check-missing", Pbx, Info {
+        text: "The kernel does not tell the active node [which files the PBX opens](upgrades.md#files-that-the-pbx-uses), \
+            so a standby may lack one without a problem in status.",
+        advice: "Allow the system calls `fanotify_init` and `fanotify_mark` in this container, or keep the servers' \
+            files equal yourself.",
         marks: [NoObjection],
     }
     StartSkipped = "start-skipped", Pbx, Info {

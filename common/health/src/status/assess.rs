@@ -56,7 +56,7 @@ fn advise_on_outdated_files(cluster: &Cluster<'_>, problems: &mut [Problem]) {
     };
     for problem in problems
         .iter_mut()
-        .filter(|problem| problem.kind == Kind::SoftwareDiffers)
+        .filter(|problem| problem.kind == Kind::SoftwareDiffers && problem.subject.is_empty())
     {
         problem.advice = format!(
             "The active node's files may be outdated. Follow the advice of `{}` first.",

@@ -8,6 +8,9 @@ use crate::status::agent_report::problems_of;
 /// The digest that vip-agent reports for an image or a file that does not exist.
 const MISSING: &str = "missing";
 
+/// The subject of the problem `software-differs` about used files that differ. `holdfast clear` accepts it.
+pub const DIFFERING_FILES: &str = "files";
+
 /// Returns an image that a critical service needs and the node lacks.
 pub fn missing_required(status: &NodeStatus) -> Option<&Software> {
     status

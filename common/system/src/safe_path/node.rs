@@ -26,6 +26,15 @@ impl Node {
         self.0.metadata()
     }
 
+    /// Opens the inode for reading. The caller must have checked that it is a regular file.
+    pub fn open(&self) -> io::Result<File> {
+        File::open(path_of(&self.0))
+    }
+
+    pub fn read_link(&self) -> io::Result<Vec<u8>> {
+        Ok(rustix::fs::readlinkat(&self.0, "", Vec::new())?.into_bytes())
+    }
+
     pub fn set_owner(&self, uid: u32, gid: u32) -> io::Result<()> {
         let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
         Ok(rustix::fs::chownat(

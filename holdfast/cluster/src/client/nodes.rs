@@ -17,12 +17,15 @@ use holdfast_proto::setup::{
     BackupSettings, BackupsSetUp, DismissRequest, Done, Equipment, MigrateRequest, RestartRequest,
 };
 use holdfast_proto::software::software_client::SoftwareClient;
-use holdfast_proto::software::{Files, ReadFilesRequest, Written};
+use holdfast_proto::software::{
+    Files, ReadFilesRequest, ReadUsedRequest, RecheckRequest, Rechecked, UsedCopy, Written,
+};
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::client::{ANSWER_WITHIN, Daemon, identify, route};
+use crate::server::file_copy::USED_MESSAGE_BYTES_MAX;
 
 /// The time limit for a request that changes a node, which may wait for systemd to stop a service.
 pub(crate) const CHANGE_WITHIN: Duration = Duration::from_secs(300);
@@ -173,6 +176,23 @@ impl Nodes<'_> {
 
     pub async fn write_files(&self, node: usize, files: Files) -> Result<Written> {
         let request = async |to| SoftwareClient::new(to).write_files(files).await;
+        Ok(self.call(node, CHANGE_WITHIN, request).await?.into_inner())
+    }
+
+    /// Has the node repeat its comparisons with the other servers. The active node also has its standbys do so.
+    pub async fn recheck(&self, node: usize, request: RecheckRequest) -> Result<Rechecked> {
+        let request = async |to| match SoftwareClient::new(to).recheck(request).await {
+            // A node of release 0.5.0 compares only periodically.
+            Err(status) if status.code() == Code::Unimplemented => Ok(Rechecked::default()),
+            answer => answer.map(tonic::Response::into_inner),
+        };
+        self.call(node, CHANGE_WITHIN, request).await
+    }
+
+    /// Returns what the node has at a path that the PBX uses.
+    pub async fn read_used(&self, node: usize, path: Vec<u8>) -> Result<UsedCopy> {
+        let client = |to| SoftwareClient::new(to).max_decoding_message_size(USED_MESSAGE_BYTES_MAX);
+        let request = async |to| client(to).read_used(ReadUsedRequest { path }).await;
         Ok(self.call(node, CHANGE_WITHIN, request).await?.into_inner())
     }
 

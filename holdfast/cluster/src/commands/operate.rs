@@ -64,7 +64,7 @@ pub enum Pbx {
     /// Without VERSION, it lists the versions that can be named. Status prints the command where one is needed.
     #[command(after_help = "Examples:\n  holdfast pbx accept\n  holdfast pbx accept 22.3")]
     Accept(versions::Accept),
-    /// Copy the files that the units compare from this node to the others, after showing the differences
+    /// Copy the PBX's local files that differ from this node to the others, after showing the differences
     ///
     /// Each node keeps the files that are replaced, in the directory `replaced` next to its configuration.
     #[command(after_help = "Example:\n  holdfast pbx sync")]
@@ -263,10 +263,15 @@ pub fn clear(target: &Target) -> Result<()> {
     // Clearing accepts these problems for good. Name them, because the operator may have run the command for another
     // reason.
     for problem in holdfast_health::status::assess(&status).problems {
-        if matches!(
-            problem.kind,
-            Kind::PortMissing | Kind::ServerDiffers | Kind::VipRoutesDiffer
-        ) {
+        let is_accepted = match problem.kind {
+            Kind::PortMissing | Kind::ServerDiffers | Kind::VipRoutesDiffer => true,
+            Kind::SoftwareDiffers => {
+                problem.subject == holdfast_health::status::software::DIFFERING_FILES
+                    || problem.node.as_ref() == Some(&status.active)
+            }
+            _ => false,
+        };
+        if is_accepted {
             say(&format!("Accepted: {}.", problem.summary))?;
         }
     }

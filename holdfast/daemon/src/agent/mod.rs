@@ -15,8 +15,9 @@ pub(crate) use service::AgentService;
 use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::orders::Register;
 use holdfast_cluster::node::peers::Peers;
+use holdfast_cluster::node::sync::Demand;
 use holdfast_config::{Unit, UnitControl};
-use holdfast_health::catalog::{Finding, Findings, Problem};
+use holdfast_health::catalog::{Finding, Findings, Kind, Problem};
 use holdfast_health::status::procedures::{self, Progress};
 use holdfast_health::status::{Key, Record, software};
 use holdfast_proto::control as proto;
@@ -26,6 +27,10 @@ use holdfast_replicator::{AgentFacts, register};
 use holdfast_system::clock::unix_ms;
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A check of the agent that takes longer, as one of a slow Docker does, is not awaited.
+const RECHECKED_WITHIN: Duration = Duration::from_secs(3);
 
 /// The agent's last report, and what the daemon itself has found out about this node's ability to run the PBX.
 #[derive(Default)]
@@ -47,6 +52,8 @@ pub(crate) struct AgentState {
     /// How this server's settings, such as its time zone, differ from those of the server that callers are used to.
     /// This does not affect where the PBX runs.
     pub(crate) server_problem: Option<Problem>,
+    /// How this node differs from the record of the files that the PBX uses.
+    pub(crate) file_problems: Vec<Problem>,
     /// Why a container image that this node lacks could not be copied.
     pub(crate) image_failure: Option<String>,
 }
@@ -58,6 +65,10 @@ pub(crate) struct AgentLink {
     register: Arc<Register>,
     state: Mutex<AgentState>,
     reload: reload::Reload,
+    /// The requests for vip-agent to repeat its checks of this server.
+    rechecks: Demand,
+    /// The requests to compare this server's settings with the other servers' at once.
+    pub(crate) server_checks: Demand,
     /// True if the store was empty when this link was created. vip-agent then treats a VIP as new to the cluster,
     /// unless the register has a record of the VIPs.
     began_empty: bool,
@@ -77,6 +88,8 @@ impl AgentLink {
             register,
             state,
             reload: reload::Reload::default(),
+            rechecks: Demand::default(),
+            server_checks: Demand::default(),
         }
     }
 
@@ -88,10 +101,34 @@ impl AgentLink {
     fn set_report(&self, report: Option<AgentReport>) {
         let mut state = self.state();
         state.disconnected_unix_ms = report.is_none().then(unix_ms);
+        let rechecked = report.as_ref().and_then(|report| report.rechecked);
         state.report = report;
         // The next call takes the lock again.
         drop(state);
         self.send_facts_to_replicator();
+        self.rechecks.serve(rechecked.unwrap_or(0));
+    }
+
+    /// Has vip-agent repeat its checks of this server, and waits briefly for their results.
+    pub(crate) async fn recheck(&self) {
+        let can_recheck = self
+            .state()
+            .report
+            .as_ref()
+            .is_some_and(|report| report.rechecked.is_some());
+        if can_recheck {
+            let _ = tokio::time::timeout(RECHECKED_WITHIN, self.rechecks.ask()).await;
+        }
+    }
+
+    pub(crate) fn set_file_problems(&self, problems: Vec<Problem>) {
+        let mut state = self.state();
+        if state.file_problems != problems {
+            state.file_problems = problems;
+            // The next call takes the lock again.
+            drop(state);
+            self.send_facts_to_replicator();
+        }
     }
 
     pub(crate) fn set_mountable(&self, is_mountable: bool) {
@@ -129,8 +166,22 @@ impl AgentLink {
         self.state().active_software.clone_from(&agent.software);
     }
 
-    /// Returns how this node's software differs from that of the most recently active node.
+    /// Returns all that this standby would start differently.
     pub(crate) fn software_differences(&self) -> Vec<String> {
+        let mut all = self.compared_differences();
+        if self.local.view().role == Role::None {
+            let state = self.state();
+            let of_files = state
+                .file_problems
+                .iter()
+                .filter(|problem| problem.kind == Kind::SoftwareDiffers);
+            all.extend(of_files.map(|problem| problem.summary.clone()));
+        }
+        all
+    }
+
+    /// Returns how this node's images and compared files differ from those of the most recently active node.
+    pub(crate) fn compared_differences(&self) -> Vec<String> {
         let has_role = self.local.view().role != Role::None;
         let state = &mut *self.state();
         let own = state.report.as_ref().map_or(&[][..], |agent| &agent.software);

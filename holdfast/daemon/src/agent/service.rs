@@ -137,6 +137,7 @@ async fn send_facts(
     let mut views = link.local.handle.view();
     let mut orders = link.register.changes();
     let mut reloads = link.reload.revision.subscribe();
+    let mut rechecks = link.rechecks.requests();
     let mut last_sent = None;
     let mut restore = RestoreGuard::default();
     let mut scan_rate = ScanRate::new();
@@ -144,6 +145,7 @@ async fn send_facts(
         let is_scanned = scan_rate.is_high();
         let view = views.take();
         let mut facts = lease_facts(&link, &view, &mut restore);
+        facts.recheck = *rechecks.borrow_and_update();
         facts.mount_is_scanned = is_scanned;
         facts.is_full = view.full || view.disk.as_ref().is_some_and(|disk| disk.fault == Fault::Full);
         link.state().is_restoring = restore.is_unfinished;
@@ -163,6 +165,7 @@ async fn send_facts(
             changed = views.changed() => if !changed { return },
             Ok(()) = orders.changed() => {}
             Ok(()) = reloads.changed() => {}
+            Ok(()) = rechecks.changed() => {}
             () = tokio::time::sleep(STANDBY_FACTS_EVERY), if view.role == Role::None => {}
             _ = &mut disconnected => return,
         }

@@ -4,6 +4,7 @@
 mod accounts;
 mod parity;
 mod proof;
+mod recheck;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use holdfast_health::status::serving::units_are_healthy;
 use holdfast_proto::control::{NodeStatus, Role};
 pub(crate) use parity::{awaits_ports, missing_ports, watch_parity};
 pub(crate) use proof::record_healthy_runs;
+pub(crate) use recheck::Recheck;
 
 use crate::agent::AgentLink;
 use holdfast_cluster::node::local::LocalNode;

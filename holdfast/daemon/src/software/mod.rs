@@ -13,15 +13,19 @@ use holdfast_health::status::{Record, words};
 use holdfast_proto::UnitState;
 use holdfast_proto::control::{AgentReport, DataVersion, RecordedImage};
 use holdfast_proto::software::software_server::Software;
-use holdfast_proto::software::{AcceptRequest, Done, Files, ImageRequest, ReadFilesRequest, RestoredRequest, Written};
+use holdfast_proto::software::{
+    AcceptRequest, Done, Files, ImageRequest, ListUsedRequest, ReadFilesRequest, ReadUsedRequest, RecheckRequest,
+    Rechecked, RestoredRequest, UsedCopy, UsedFiles, Written,
+};
 use tonic::{Request, Response, Status};
 
 pub(crate) use self::images::{fetch_images, load_image, mark_as_copy};
 use crate::agent::AgentLink;
+use crate::readiness::Recheck;
 use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::orders::Register;
 use holdfast_cluster::node::peers::{Peers, admit, refuse_peer};
-use holdfast_cluster::node::sync::answer;
+use holdfast_cluster::node::sync::{answer, refusal};
 use holdfast_cluster::server::file_copy::tree;
 
 pub(crate) struct SoftwareService {
@@ -29,6 +33,7 @@ pub(crate) struct SoftwareService {
     pub(crate) peers: Arc<Peers>,
     pub(crate) register: Arc<Register>,
     pub(crate) agent: Arc<AgentLink>,
+    pub(crate) recheck: Recheck,
     /// One image is sent at a time.
     pub(crate) sending: Arc<tokio::sync::Mutex<()>>,
 }
@@ -92,6 +97,36 @@ impl Software for SoftwareService {
         admit(&self.local.live, &request)?;
         let file = self.local.config.file.clone();
         answer(move || tree::write(&file, request.get_ref())).await
+    }
+
+    async fn list_used(&self, request: Request<ListUsedRequest>) -> Result<Response<UsedFiles>, Status> {
+        admit(&self.local.live, &request)?;
+        let used_files = &self.recheck.used_files;
+        used_files.add(request.into_inner().add).await?;
+        used_files.list().await.map(Response::new)
+    }
+
+    async fn read_used(&self, request: Request<ReadUsedRequest>) -> Result<Response<UsedCopy>, Status> {
+        admit(&self.local.live, &request)?;
+        let read = self.recheck.used_files.read(request.into_inner().path).await;
+        read.map(Response::new).map_err(|error| refusal(&error))
+    }
+
+    async fn recheck(&self, request: Request<RecheckRequest>) -> Result<Response<Rechecked>, Status> {
+        admit(&self.local.live, &request)?;
+        let RecheckRequest { add, replace, source } = request.into_inner();
+        let used_files = &self.recheck.used_files;
+        used_files.add(add).await?;
+        let kept_in = match replace.is_empty() {
+            true => String::new(),
+            false => used_files
+                .replace(replace, &source)
+                .await
+                .map_err(|error| refusal(&error))?,
+        };
+        self.recheck.run().await;
+        let differing = used_files.differing().await?;
+        Ok(Response::new(Rechecked { differing, kept_in }))
     }
 }
 

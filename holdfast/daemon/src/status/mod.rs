@@ -13,6 +13,7 @@ use crate::agent::AgentLink;
 use crate::configure::ParticipantService;
 use crate::describe::{cluster_status, resident_bytes, unheard};
 use crate::mounts::{MountKind, Mounts};
+use crate::readiness::Recheck;
 use crate::repair::Repairer;
 use crate::resync::Offers;
 use crate::space::Warnings;
@@ -45,6 +46,7 @@ pub(crate) struct Sources {
     pub(crate) peers: Arc<Peers>,
     pub(crate) register: Arc<Register>,
     pub(crate) agent: Arc<AgentLink>,
+    pub(crate) recheck: Recheck,
     pub(crate) mounts: Arc<Mounts>,
     pub(crate) integrity: Arc<Integrity>,
     pub(crate) repairer: Arc<Repairer>,
@@ -145,6 +147,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         snapshots: sources.snapshots.list(),
 
         software_differences: sources.agent.software_differences(),
+        used_files: sources.recheck.used_files.revision(),
         accounts,
         pbx_jails,
         settings: sources.agent.settings(),

@@ -104,7 +104,8 @@ impl Problems<'_> {
         let failure = self.sources.agent.state().image_failure.clone();
         self.found
             .extend(failure.map(|what| Problem::new(Kind::ImageCopyFailed, what)));
-        let differences = self.sources.agent.software_differences();
+        self.found.extend(self.sources.agent.state().file_problems.clone());
+        let differences = self.sources.agent.compared_differences();
         if !differences.is_empty() {
             let what = format!("software differs from the active node: {}", differences.join("; "));
             self.raise(Kind::SoftwareDiffers, what);

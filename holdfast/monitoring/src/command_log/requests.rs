@@ -17,7 +17,7 @@ use holdfast_proto::setup::backup_settings::Stage;
 use holdfast_proto::setup::{BackupSettings, DismissRequest, MigrateRequest, RestartRequest};
 use holdfast_proto::snapshot::record_request::Fact;
 use holdfast_proto::snapshot::{CreateRequest, DeleteRequest, RecordRequest};
-use holdfast_proto::software::AcceptRequest;
+use holdfast_proto::software::{AcceptRequest, RecheckRequest};
 use holdfast_system::escape;
 use prost::Message;
 
@@ -149,6 +149,10 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             let AcceptRequest { name, force } = AcceptRequest::decode(bytes).ok()?;
             command(format!("pbx accept {name}{}", flag(force, "force")))
         }),
+        "software.Software/Recheck" => CommandOfAnyNode(|bytes| {
+            decode_if::<RecheckRequest>(bytes, |request| !request.replace.is_empty())?;
+            command("pbx sync")
+        }),
         "software.Software/WriteFiles" => CommandOfAnyNode(|_| command("pbx sync")),
         "snapshot.Backups/Record" => Command(backup_record),
         "snapshot.Snapshots/Create" => Command(|bytes| {
@@ -191,6 +195,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
         | "setup.Machine/GetEquipment"
         | "snapshot.Snapshots/List"
         | "software.Software/ReadFiles"
+        | "software.Software/ReadUsed"
         | "software.Software/SaveImage" => ReadOnly,
 
         "configure.Participant/Abort"
@@ -214,6 +219,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
         | "backups.Jobs/SetState"
         | "backups.Jobs/TakeTurn"
         | "snapshot.Barrier/Place"
+        | "software.Software/ListUsed"
         | "software.Software/Restored" => Internal,
         _ => return None,
     })

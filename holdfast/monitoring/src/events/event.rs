@@ -24,6 +24,7 @@ pub mod kind {
     pub(crate) const REPAIR: &str = "repair";
     pub(crate) const RESYNC_STARTED: &str = "resync-started";
     pub(crate) const RESYNC_FINISHED: &str = "resync-finished";
+    pub(crate) const FILES_COPIED: &str = "files-copied";
     pub(crate) const DRILL_FAILED: &str = "drill-failed";
     pub const OUTAGE: &str = "outage";
     pub const COMMAND: &str = "command";

@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_cluster::client::block_on;
+use holdfast_cluster::client::nodes::Nodes;
+use holdfast_cluster::client::pbx::settled_status;
 use holdfast_cluster::commands::cluster;
 use holdfast_cluster::procedure::{Context, Ended, Flags};
 use holdfast_cluster::server::local_directories::binds;
@@ -24,6 +26,7 @@ use holdfast_cluster::terminal::question;
 use holdfast_config::binds::resolve_parent;
 use holdfast_config::{ClassRule, Config, Unit, defaults, edit, text};
 use holdfast_proto::setup::MigrateRequest;
+use holdfast_proto::software::RecheckRequest;
 use holdfast_system::escape;
 use holdfast_system::mounts::{self, Mount};
 
@@ -253,8 +256,8 @@ impl Migrate {
             request: &|data| {
                 let discovery = discovery()?;
                 let request = self.request(&config, &text, data, &discovery)?;
-                let (text, unconfirmed) = discovery.compare_named_files(&config.file, &request.text)?;
-                Ok((MigrateRequest { text, ..request }, unconfirmed))
+                let text = discovery.with_required_files(&config.file, &request.text)?;
+                Ok(MigrateRequest { text, ..request })
             },
             with_classes: (with_classes.classes != config.classes || corrected.is_some()).then(|| text.clone()),
             new_timeout: corrected.map(|timers| timers.election_timeout()),
@@ -292,7 +295,10 @@ impl Migrate {
         for warning in crate::server::survey::warnings(&config) {
             say(&escape::printable(&warning))?;
         }
-        let status = block_on(holdfast_cluster::client::pbx::settled_status(&config))?;
+        block_on(settled_status(&config))?;
+        // The verdict below is judged by the periodic comparisons if this fails.
+        let _ = block_on(Nodes(&config).recheck(config.this, RecheckRequest::default()));
+        let status = block_on(settled_status(&config))?;
         for lack in crate::doctor::lacks(&config, Some(&status)) {
             say(&format!("{} {}", lack.what, lack.advice))?;
         }

@@ -7,9 +7,9 @@ mod bundle;
 mod disk;
 mod docker;
 mod finding;
+mod licences;
 mod log;
 mod mtu;
-pub(crate) mod named_files;
 mod network;
 mod node;
 mod scheduling;
@@ -26,7 +26,7 @@ use holdfast_config::Store;
 
 pub(crate) use bundle::Bundle;
 pub(crate) use finding::{Report, Status};
-pub(crate) use named_files::left_to_operator;
+pub(crate) use licences::machine_bound_files;
 pub(crate) use node::Node;
 pub(crate) use site::lacks;
 
@@ -70,8 +70,8 @@ async fn examine_in_cluster(node: &Node, wait: Duration) -> Vec<finding::Finding
     findings.extend(timers::check(node).await);
     findings.extend(log::check(node));
     findings.extend(units::check(node));
-    findings.extend(named_files::check(node));
-    findings.extend(node.cluster_findings());
+    findings.extend(licences::check(node));
+    findings.extend(node.cluster_findings(node.recheck().await.as_ref()));
     findings
 }
 

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
+use holdfast_cluster::client::nodes::Nodes;
 use holdfast_cluster::client::{self, ANSWER_WITHIN, Daemon};
 use holdfast_cluster::error::{Error, Result};
 use holdfast_config::{Config, Review, Severity, defaults, settings};
@@ -12,6 +13,7 @@ use holdfast_health::status::assess;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::diagnostics::LocateRequest;
 use holdfast_proto::diagnostics::diagnostics_client::DiagnosticsClient;
+use holdfast_proto::software::RecheckRequest;
 use holdfast_system::escape;
 use rustix::fs::Access;
 use rustix::io::Errno;
@@ -128,10 +130,23 @@ impl Node {
         findings
     }
 
+    /// Has the nodes compare their servers now, including their firewalls, and returns the status with the results.
+    pub(super) async fn recheck(&self) -> Option<ClusterStatus> {
+        let config = self
+            .config()
+            .filter(|config| !config.units.is_empty() && self.status.is_ok())?;
+        let nodes = Nodes(config);
+        nodes
+            .recheck(nodes.active().await.ok()?, RecheckRequest::default())
+            .await
+            .ok()?;
+        nodes.status(config.this).await.ok()
+    }
+
     /// Reports the problems that `holdfast status` shows, or why the daemon cannot be asked.
-    pub(super) fn cluster_findings(&self) -> Vec<Finding> {
+    pub(super) fn cluster_findings(&self, rechecked: Option<&ClusterStatus>) -> Vec<Finding> {
         let status = match &self.status {
-            Ok(status) => status,
+            Ok(status) => rechecked.unwrap_or(status),
             Err(_) if self.is_socket_forbidden => {
                 return vec![CLUSTER.skipped("This user may not ask the daemon.", "Run doctor as root.")];
             }

@@ -1,16 +1,41 @@
-//! Finds what the running PBX writes outside the directories that a migration replicates. A failover would leave those
+//! Finds what the running PBX reads and writes outside the directories that a migration replicates. A failover would leave those
 //! files behind on this server.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use holdfast_config::used_files::Scope;
 use holdfast_config::{Config, UnitControl};
-use holdfast_system::processes::{Process, examples};
+use holdfast_system::processes::{Process, Use, examples};
 use holdfast_system::{escape, mounts};
 
 use super::old_pbx::OldPbx;
 use super::users::{self, User};
 use crate::server::preflight::compose;
+
+/// This many paths fit into one request.
+const READ_MAX: usize = 3000;
+
+/// Returns the local files that the PBX has open for reading or has mapped, apart from those in its containers.
+pub(crate) fn read_files(old: &OldPbx, future: &Config) -> Vec<Vec<u8>> {
+    let host = mounts::own().unwrap_or_default();
+    let scope = Scope::new(future, &future.units);
+    let mut read = BTreeSet::new();
+    let mut written = BTreeSet::new();
+    let of_pbx = Process::all().map(User::new).filter(|user| old.includes(user));
+    for user in of_pbx.filter(|user| user.groups.container().is_none()) {
+        read.extend(user.process.mapped_files());
+        for (file, usage) in user.process.local_files(&host) {
+            let files = if usage == Use::Read { &mut read } else { &mut written };
+            files.insert(file);
+        }
+    }
+    let files = read
+        .difference(&written)
+        .filter(|file| scope.contains(file))
+        .take(READ_MAX);
+    files.map(|file| file.as_os_str().as_encoded_bytes().to_vec()).collect()
+}
 
 /// Returns the lines of a warning that gives examples of such files, or no lines if there are none. `future` is the
 /// configuration after the migration. Units that are not critical are ignored.
@@ -40,8 +65,9 @@ pub(crate) fn warning(old: &OldPbx, future: &Config, directories: &[PathBuf]) ->
     };
     let mut lines = BTreeSet::new();
     for user in all.filter(|user| !is_optional(user)) {
-        let mut files = user.process.written_local_files(&host);
-        files.retain(|file| is_left_behind(file));
+        let open = user.process.local_files(&host).into_iter();
+        let written = open.filter(|(file, usage)| *usage == Use::Data && is_left_behind(file));
+        let files = BTreeSet::from_iter(written.map(|(file, _)| file));
         let place = user.groups.container().map_or("", |_| ", inside its container");
         let line = |file| escape::printable(&format!("  {} ({}{place})", escape::path(file), user.program));
         lines.extend(examples(&files).into_iter().map(line));

@@ -4,9 +4,9 @@
 //! begins with the stop of the PBX. [`Facts::stage`] decides where a migration begins if no procedure has a record of
 //! it. Nothing is imported once the old directory has been set aside, or into a cluster that has units.
 
+pub(crate) mod certbot;
 mod data;
 pub(crate) mod left_behind;
-pub(crate) mod named_files;
 pub(crate) mod old_pbx;
 pub(crate) mod ownership;
 pub(crate) mod probes;
@@ -14,7 +14,6 @@ pub(crate) mod projects;
 pub(crate) mod users;
 
 pub(crate) use data::Data;
-pub(crate) use named_files::{Common, is_shared};
 
 /// What this node's disk and configuration show about the directory that is to be migrated.
 #[derive(Debug, Clone, Copy, Default)]

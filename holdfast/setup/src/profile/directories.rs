@@ -12,11 +12,6 @@ use holdfast_config::binds::resolve_parent;
 use holdfast_proto::control::SharedFile;
 use holdfast_system::{Limit, Program};
 
-use super::dependencies::{CERTBOT, beginning_of, interpreter, renewal_of};
-use super::odbc::odbc_files;
-
-const ODBC_DRIVERS: &str = "/etc/odbcinst.ini";
-
 /// The paths that a profile's commands have found.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Directories {
@@ -28,8 +23,6 @@ pub(crate) struct Directories {
     pub local: Vec<PathBuf>,
     /// The files and directories that the PBX only reads, such as certificates. Their links are not resolved.
     pub files: Vec<PathBuf>,
-    /// What those files need in turn, such as an interpreter. It must exist on each server, in any version.
-    pub required: Vec<PathBuf>,
 }
 
 impl Directories {
@@ -54,7 +47,7 @@ impl Directories {
             bail!("expected a class and an absolute UTF-8 path without control characters; got {line:?}");
         };
         if kind == "file" {
-            self.add_file(Path::new(path));
+            self.files.push(path.into());
             return Ok(());
         }
         let path = resolve_parent(Path::new(path));
@@ -70,23 +63,5 @@ impl Directories {
             self.replicated.push(path);
         }
         Ok(())
-    }
-
-    /// Adds a file together with what it depends on.
-    fn add_file(&mut self, file: &Path) {
-        if self.files.iter().any(|known| known == file) {
-            return;
-        }
-        self.files.push(file.to_owned());
-        let text = beginning_of(file);
-        self.required.extend(interpreter(&text));
-        if file.to_string_lossy().ends_with("odbc.ini") {
-            self.files.extend(odbc_files(file, Path::new(ODBC_DRIVERS)));
-        }
-        let renewal = renewal_of(&text, Path::new(CERTBOT));
-        self.required.extend(renewal.web_roots);
-        for needed in &renewal.files {
-            self.add_file(needed);
-        }
     }
 }

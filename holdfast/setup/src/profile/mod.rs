@@ -5,10 +5,8 @@
 //! A profile may extend a built-in one, so a `Profile` is a list of *layers*, one for each directory. Units and files
 //! are templates with placeholders such as `{vip}`, which the caller's `fill` function replaces.
 
-mod dependencies;
 mod directories;
 mod mistakes;
-mod odbc;
 #[cfg(test)]
 mod tests;
 pub(crate) mod units;
@@ -26,7 +24,6 @@ use holdfast_proto::control::SharedFile;
 use holdfast_system::escape;
 use serde::Deserialize;
 
-pub(crate) use self::dependencies::CERTBOT;
 pub(crate) use self::directories::Directories;
 
 /// The most files that one profile names.

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result};
 use holdfast_cluster::server::{ENROLMENT_PORT, is_in_servers_network, output, run};
 use holdfast_config::preflight::files::find_program;
 use holdfast_config::{Config, atomic_file, same_network};
-use holdfast_health::status::words;
+use holdfast_health::status::{parity, words};
 use holdfast_system::escape;
 
 use crate::server::preflight::network::interface_with;
@@ -220,6 +220,27 @@ pub fn fault(config: &Config) -> Result<Option<String>> {
             words::list(&closed)
         )
     }))
+}
+
+/// Returns the rules that are in force, whichever tool has made them, or `None` if they cannot be read.
+pub fn in_kernel() -> Option<parity::Firewall> {
+    if !is_in_servers_network() {
+        return None;
+    }
+    let mut rules = parity::Firewall::default();
+    // `--terse` leaves out the elements of named sets, such as block lists.
+    let listings: [&[&str]; 3] = [
+        &["nft", "--stateless", "--terse", "list", "ruleset"],
+        &["iptables-save", "--table", "filter"],
+        &["ip6tables-save", "--table", "filter"],
+    ];
+    for listing in listings
+        .into_iter()
+        .filter(|listing| find_program(listing[0]).is_some())
+    {
+        rules.add(&output(listing).ok()?);
+    }
+    Some(rules)
 }
 
 fn admitted_file(config: &Config) -> PathBuf {

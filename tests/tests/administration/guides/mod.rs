@@ -21,6 +21,7 @@ mod profiles;
 mod quick_start;
 mod starts;
 mod updates;
+mod used_files;
 mod year;
 
 use std::fs;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use holdfast_config::{Config, Vip, VipAddress};
-use holdfast_health::status::parity::{OpenFiles, Settings};
+use holdfast_health::status::parity::{Names, OpenFiles, Settings};
 use holdfast_system::interfaces;
 use tokio::task::spawn_blocking;
 
@@ -76,6 +76,10 @@ impl Server {
         if let Ok(has_path) = spawn_blocking(find_required).await {
             self.last.has_path = has_path;
         }
+        let nodes = self.node_addresses.clone();
+        if let Ok(names) = spawn_blocking(move || read_names(&nodes)).await {
+            self.last.names = Some(names);
+        }
         let mut inherited = None;
         if open_files.values().any(Option::is_none) {
             inherited = Systemd::new(CONTAINERD).open_files().await;
@@ -88,4 +92,14 @@ impl Server {
         self.last.runs_certbot = certbot::is_replicated(binds) && certbot::has_timer().await;
         self.last.clone()
     }
+}
+
+fn read_names(nodes: &[IpAddr]) -> Names {
+    let read = |file: &str| String::from_utf8_lossy(&std::fs::read(file).unwrap_or_default()).into_owned();
+    let mut resolver = read("/etc/resolv.conf");
+    // This address is systemd-resolved, which lists the servers that it asks in a file of its own.
+    if resolver.contains("127.0.0.53") {
+        resolver = read("/run/systemd/resolve/resolv.conf");
+    }
+    Names::parse(&read("/etc/hosts"), &resolver, nodes)
 }

@@ -22,6 +22,8 @@ pub(crate) struct ClusterView {
     state: Mutex<State>,
     /// Signals each change of a record about the data's images, version or upgrade.
     version_changes: watch::Sender<()>,
+    /// The number of the daemon's last request to repeat the checks of this server.
+    recheck: watch::Sender<u64>,
 }
 
 #[derive(Default)]
@@ -78,6 +80,15 @@ impl ClusterView {
 
     pub(crate) fn version_changes(&self) -> watch::Receiver<()> {
         self.version_changes.subscribe()
+    }
+
+    pub(crate) fn request_recheck(&self, number: u64) {
+        self.recheck
+            .send_if_modified(|last| std::mem::replace(last, number) != number);
+    }
+
+    pub(crate) fn rechecks(&self) -> watch::Receiver<u64> {
+        self.recheck.subscribe()
     }
 
     pub(crate) fn changed_records(&self) -> HashMap<String, String> {

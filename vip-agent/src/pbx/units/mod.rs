@@ -47,7 +47,7 @@ pub(crate) use cluster_view::ClusterView;
 pub(crate) use environment::Environment;
 pub(crate) use reaper::reap_orphans;
 pub(crate) use runner::Runner;
-pub(crate) use set::{UnitBuilder, UnitSet};
+pub(crate) use set::{Member, UnitBuilder, UnitSet};
 pub use systemd::before_start;
 pub(crate) use systemd::{DropIns, Systemd, certbot};
 

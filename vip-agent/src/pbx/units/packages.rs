@@ -1,15 +1,11 @@
 //! Finds out whether the machine's packages are being changed, and whether a package or an operator runs `systemctl`.
 
-use std::fs::File;
 use std::time::Duration;
 
 use holdfast_system::processes::Process;
-use rustix::process::{Flock, FlockType, fcntl_getlk};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-/// apt holds the first for a whole update, and dpkg the second for each of its runs.
-const LOCKS: [&str; 2] = ["/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock"];
 /// `dpkg-reconfigure`, cut to the 15 characters that the kernel keeps of a program's name.
 const RECONFIGURE: &str = "dpkg-reconfigur";
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -22,11 +18,7 @@ async fn query_with_timeout<T: Default + Send + 'static>(query: impl FnOnce() ->
 
 /// Returns true if apt or dpkg holds one of its locks.
 pub(crate) async fn is_updating() -> bool {
-    query_with_timeout(|| {
-        let is_held = |file: File| matches!(fcntl_getlk(file, &Flock::from(FlockType::WriteLock)), Ok(Some(_)));
-        LOCKS.iter().any(|path| File::open(path).is_ok_and(is_held))
-    })
-    .await
+    query_with_timeout(holdfast_system::packages::is_updating).await
 }
 
 /// Like `is_updating`, but it also finds `dpkg-reconfigure`, which runs the packages' scripts without a lock.

@@ -3,6 +3,7 @@
 
 mod check_command;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -91,9 +92,13 @@ impl Runner {
         self.kind.why_unavailable().await
     }
 
-    /// Returns the processes in the unit's cgroups, or none if those are not known.
+    /// Returns the directories of the unit's cgroups, or none if those are not known.
+    pub(crate) async fn cgroups(&self) -> Vec<PathBuf> {
+        self.kind.cgroups().await.ok().flatten().unwrap_or_default()
+    }
+
     pub(crate) async fn processes(&self) -> Vec<Process> {
-        let cgroups = self.kind.cgroups().await.ok().flatten().unwrap_or_default();
+        let cgroups = self.cgroups().await;
         cgroups.iter().flat_map(|path| cgroup::processes_below(path)).collect()
     }
 

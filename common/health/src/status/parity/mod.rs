@@ -4,6 +4,8 @@
 //! listens. Both are state machines without I/O, which keep their records in the register, the key-value store that the
 //! nodes share. They only raise alarms: they neither affect where the PBX runs nor restart anything.
 
+mod firewall;
+mod names;
 mod ports;
 mod server;
 mod settings;
@@ -11,6 +13,8 @@ mod settings;
 use holdfast_proto::control::Orders;
 use serde::Serialize;
 
+pub use self::firewall::{Firewall, Ports};
+pub use self::names::Names;
 pub use self::ports::{PortWatch, awaits_ports, missing_ports};
 pub use self::server::ServerWatch;
 pub use self::settings::{ComparedPath, JobPart, OpenFiles, Settings, Zone};

@@ -4,7 +4,7 @@
 //! 2. The *reference* is the last node on which the PBX has been healthy without an open difference. So a difference
 //!    stays with the node that has it, even when that node takes over or the reference is down.
 //! 3. A difference from the reference is *open* until the operator accepts it. It is an alarm once it has lasted for
-//!    `ALARM_AFTER_MS`.
+//!    `ALARM_AFTER_MS`, or at once if a move is about to begin.
 //! 4. `holdfast clear` accepts the differences that are alarms at that moment. An acceptance ends when its difference
 //!    disappears.
 
@@ -36,8 +36,10 @@ struct Published {
 #[derive(Default)]
 pub struct ServerWatch {
     clears: Clears,
-    /// When each open difference was first seen, by its key.
-    open_since_ms: BTreeMap<String, u64>,
+    /// When each open difference becomes an alarm, by its key.
+    due_ms: BTreeMap<String, u64>,
+    /// True if the next step raises its alarms at once.
+    is_hurried: bool,
     /// The differences that status shows.
     alarms: Vec<Difference>,
 }
@@ -100,13 +102,25 @@ impl ServerWatch {
         to_json(&own)
     }
 
+    /// Makes each difference that the next step finds an alarm at once.
+    pub fn hurry(&mut self) {
+        self.is_hurried = true;
+    }
+
     /// Tracks how long each open difference has lasted, and keeps those as alarms that have lasted long enough.
     fn raise_alarms(&mut self, now_ms: u64, mut open: Vec<Difference>) {
-        self.open_since_ms
+        self.due_ms
             .retain(|key, _| open.iter().any(|difference| difference.key == *key));
+        let is_hurried = std::mem::take(&mut self.is_hurried);
         open.retain(|difference| {
-            let since_ms = *self.open_since_ms.entry(difference.key.clone()).or_insert(now_ms);
-            now_ms >= since_ms + ALARM_AFTER_MS
+            let due_ms = self
+                .due_ms
+                .entry(difference.key.clone())
+                .or_insert(now_ms + ALARM_AFTER_MS);
+            if is_hurried {
+                *due_ms = now_ms;
+            }
+            now_ms >= *due_ms
         });
         self.alarms = open;
     }
@@ -211,6 +225,31 @@ mod tests {
         assert_eq!(site.alarmed(), [false, true]);
         site.set_zone(1, "Etc/UTC");
         assert_eq!(site.alarmed(), [false, true]);
+    }
+
+    #[test]
+    fn a_hurried_step_raises_its_alarm_at_once_and_for_good() {
+        let mut site = Site::default();
+        site.set_zone(0, "Europe/Berlin");
+        site.active = Some(0);
+        assert_eq!(site.alarmed(), [false, false]);
+        site.set_zone(1, "Etc/UTC");
+        let servers = ["n1", "n2"].map(str::to_owned);
+        for (is_hurried, is_alarm) in [(false, false), (true, true), (false, true)] {
+            let watch = &mut site.watches[1];
+            if is_hurried {
+                watch.hurry();
+            }
+            watch.step(
+                site.now_ms,
+                &site.orders,
+                &servers,
+                "n2",
+                site.settings[1].clone(),
+                false,
+            );
+            assert_eq!(watch.problem(false).is_some(), is_alarm);
+        }
     }
 
     #[test]

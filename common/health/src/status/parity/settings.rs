@@ -5,6 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::firewall::{Firewall, Ports};
+use super::names::Names;
 use crate::status::words;
 
 /// Higher limits on open files count as this one. No PBX needs more, and the number for "infinity" depends on the
@@ -33,6 +35,10 @@ pub struct Settings {
     pub jobs: Option<BTreeSet<JobPart>>,
     /// The cluster's SSH files for the backups that lie unused beside this server's own files of the same names.
     pub unused_ssh_files: Vec<String>,
+    pub names: Option<Names>,
+    pub firewall: Option<Firewall>,
+    /// The ports at which other hosts reached the PBX when it last served here.
+    pub pbx_ports: BTreeSet<Ports>,
 }
 
 /// A line of a crontab, an enabled timer, or a file or program that one of those needs.
@@ -139,6 +145,9 @@ impl Server<'_> {
         found.extend(self.missing_certbot(reference));
         found.extend(self.missing_jobs(reference));
         found.extend(self.unused_ssh_files());
+        found.extend(self.other_hosts(reference));
+        found.extend(self.worse_name_servers(reference));
+        found.extend(self.closed_ports(reference));
         found
     }
 

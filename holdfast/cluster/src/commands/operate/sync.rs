@@ -1,7 +1,8 @@
-//! `holdfast pbx sync`: copies the compared files from this node to the others.
+//! `holdfast pbx sync`: copies the compared files, and the used files that differ, from this node to the others.
 //!
 //! The *compared files* are those that a unit lists under `compare`. They are not replicated, but should be equal on
-//! all nodes. A `Tree` holds the files at or below one such path.
+//! all nodes. A `Tree` holds the files at or below one such path. The *used files* are those that the daemons have
+//! recorded for the PBX. A node fetches those itself.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -13,8 +14,9 @@ use clap::Args;
 use holdfast_config::Config;
 use holdfast_config::redact::Redactor;
 use holdfast_health::status::software::outdated_files;
+use holdfast_health::status::words;
 use holdfast_proto::control::ClusterStatus;
-use holdfast_proto::software::{Entry, Files, Tree};
+use holdfast_proto::software::{Entry, Files, RecheckRequest, Tree};
 use holdfast_system::{Limit, Program, escape};
 
 use super::reachable;
@@ -62,20 +64,22 @@ impl SyncFiles {
             }
         }
         let redactor = Redactor::for_operators(&config.file);
+        let differing_here = nodes.recheck(config.this, RecheckRequest::default()).await?.differing;
         let mut changes = Vec::new();
         let mut failures = Vec::new();
         for node in
             (0..config.cluster.nodes.len()).filter(|node| *node != config.this && !config.cluster.nodes[*node].removed)
         {
             match nodes.read_files(node).await {
-                Ok(theirs) => changes.push((
-                    node,
-                    compare(&own, &theirs, (&status, nodes.name(node)), &redactor, &mut failures)?,
-                )),
+                Ok(theirs) => {
+                    let trees = compare(&own, &theirs, (&status, nodes.name(node)), &redactor, &mut failures)?;
+                    let used = compare_used(&nodes, node, &differing_here, &redactor, &mut failures).await?;
+                    changes.push((node, trees, used));
+                }
                 Err(error) => failures.push(format!("{error:#}")),
             }
         }
-        changes.retain(|(_, trees)| !trees.is_empty());
+        changes.retain(|(_, trees, used)| !trees.is_empty() || !used.is_empty());
         if changes.is_empty() && failures.is_empty() {
             return Ok(say("The compared files are equal on all nodes.")?);
         }
@@ -84,15 +88,13 @@ impl SyncFiles {
                 self.yes || question::confirm("Make these changes?")?,
                 "the changes were not confirmed. Nothing was changed"
             );
-            for (node, trees) in changes {
-                match nodes.write_files(node, Files { trees }).await {
-                    Ok(written) if written.kept_in.is_empty() => {
-                        say(&format!("{} has the files now.", nodes.name(node)))?;
-                    }
-                    Ok(written) => say(&format!(
+            for (node, trees, used) in changes {
+                match write(&nodes, node, trees, used).await {
+                    Ok(kept_in) if kept_in.is_empty() => say(&format!("{} has the files now.", nodes.name(node)))?,
+                    Ok(kept_in) => say(&format!(
                         "{} has the files now. It keeps the previous ones in {}.",
                         nodes.name(node),
-                        escape::printable(&written.kept_in)
+                        escape::printable(&words::list(&kept_in))
                     ))?,
                     Err(error) => failures.push(format!("{error:#}")),
                 }
@@ -106,6 +108,66 @@ impl SyncFiles {
         );
         Ok(())
     }
+}
+
+/// Gives a peer this node's files, and returns the directories in which it keeps the previous ones.
+async fn write(nodes: &Nodes<'_>, peer: usize, trees: Vec<Tree>, used: Vec<Vec<u8>>) -> Result<Vec<String>> {
+    let mut kept_in = Vec::new();
+    if !trees.is_empty() {
+        kept_in.push(nodes.write_files(peer, Files { trees }).await?.kept_in);
+    }
+    let request = RecheckRequest {
+        replace: used,
+        source: nodes.name(nodes.0.this).to_owned(),
+        ..RecheckRequest::default()
+    };
+    kept_in.push(nodes.recheck(peer, request).await?.kept_in);
+    kept_in.retain(|directory| !directory.is_empty());
+    Ok(kept_in)
+}
+
+/// Prints how the peer's used files differ from this node's, and returns the paths that it needs. Either node may be
+/// the one that reports a difference.
+async fn compare_used(
+    nodes: &Nodes<'_>,
+    peer: usize,
+    differing_here: &[Vec<u8>],
+    redactor: &Redactor,
+    failures: &mut Vec<String>,
+) -> Result<Vec<Vec<u8>>> {
+    let mut needed = Vec::new();
+    if nodes.0.priorities.of_nodes[peer] == 0 {
+        return Ok(needed);
+    }
+    let differing_there = nodes.recheck(peer, RecheckRequest::default()).await?.differing;
+    for path in BTreeSet::from_iter(differing_there.iter().chain(differing_here)) {
+        let name = format!("{}: {}", nodes.name(peer), escape::escape(path));
+        let read = |node| nodes.read_used(node, path.clone());
+        let (old, new) = match tokio::try_join!(read(peer), read(nodes.0.this)) {
+            Ok(both) => both,
+            Err(error) => {
+                failures.push(format!("{name}: {error:#}"));
+                continue;
+            }
+        };
+        let Some(state) = new.state.as_ref().filter(|_| old.state != new.state) else {
+            continue;
+        };
+        if state.has_own_address {
+            failures.push(format!("{name}: it has this node's own address. Edit it there"));
+            continue;
+        }
+        if old.state.as_ref().is_some_and(|old| old.digest == state.digest) {
+            let mode = state.mode & 0o7777;
+            let owner = escape::printable(&format!("{}:{}", state.user, state.group));
+            say(&format!("{name} gets the owner {owner} and the mode {mode:o}"))?;
+        } else {
+            say(&format!("{name} changes"))?;
+            show_difference(&old.contents, &new.contents, redactor)?;
+        }
+        needed.push(path.clone());
+    }
+    Ok(needed)
 }
 
 /// Prints how the peer's files differ from this node's, and returns the trees that the peer needs. Trees that differ

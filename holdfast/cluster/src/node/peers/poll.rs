@@ -15,12 +15,12 @@ use holdfast_replicator::exchange::EVERY_MS;
 use holdfast_replicator::membership::Snapshot;
 use holdfast_system::clock::{boottime_ms, unix_ms};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::Client;
 use crate::node::cadence::next_turn;
 use crate::node::local::LocalNode;
+use crate::node::sync::Demand;
 
 /// How long an operator's command waits for the peers' answers.
 const REFRESH_WITHIN: Duration = Duration::from_millis(400);
@@ -41,13 +41,6 @@ pub struct Heard {
     pub unix_ms: u64,
     /// The time of the answer on `CLOCK_BOOTTIME`. Comparisons use it because the wall clock may jump.
     pub at_ms: u64,
-}
-
-/// Counts the requests for a fresh status of one peer, and how many of them a poll has served.
-#[derive(Default)]
-struct Demand {
-    requested: watch::Sender<u64>,
-    served: watch::Sender<u64>,
 }
 
 pub struct Peers {
@@ -98,13 +91,8 @@ impl Peers {
     /// Returns a status that the peer has produced after this call.
     pub async fn fresh_status(&self, peer: &str) -> Option<NodeStatus> {
         let demand = self.demands.get(peer)?;
-        demand.requested.send_modify(|count| *count += 1);
-        let (wanted, mut served) = (*demand.requested.borrow(), demand.served.subscribe());
         // The timeout allows for two polls, because one may already be in progress.
-        timeout(2 * ANSWER_WITHIN, served.wait_for(|count| *count >= wanted))
-            .await
-            .ok()?
-            .ok()?;
+        timeout(2 * ANSWER_WITHIN, demand.ask()).await.ok()?;
         self.last_status(peer)
     }
 
@@ -148,11 +136,11 @@ impl Peers {
     /// Polls both peers forever. `on_status` gets each answer before any other part of the daemon can see it.
     pub async fn poll(&self, on_status: &(dyn Fn(NodeId, &NodeStatus) + Sync)) {
         futures::future::join_all(Vec::from_iter(self.demands.iter().map(|(name, demand)| async move {
-            let mut requests = demand.requested.subscribe();
+            let mut requests = demand.requests();
             loop {
                 let requested = *requests.borrow_and_update();
                 self.ask(name, on_status).await;
-                demand.served.send_replace(requested);
+                demand.serve(requested);
                 tokio::select! {
                     () = next_turn(Duration::from_millis(EVERY_MS)) => {}
                     _ = requests.changed() => {}
@@ -198,10 +186,12 @@ fn is_overrated(known: Findings, status: &NodeStatus) -> bool {
     !known.contains(Finding::Unreachable) && known.grade() < shown_findings(status).grade()
 }
 
-/// Returns the findings in a node's status. Those of its agent are there a tick before they are among the node's own.
+/// Returns the findings in a node's status. Those of its agent and its software are there a tick before they are among
+/// the node's own.
 fn shown_findings(status: &NodeStatus) -> Findings {
     let of_agent = status.agent.as_ref().map_or(Findings::NONE, findings_of);
-    Findings::from_bits(status.findings.unwrap_or(0)).union(of_agent)
+    let all = Findings::from_bits(status.findings.unwrap_or(0)).union(of_agent);
+    all.with_if(!status.software_differences.is_empty(), Finding::OtherSoftware)
 }
 
 #[cfg(test)]
@@ -220,6 +210,11 @@ mod tests {
         let status = status_with(Finding::ProgramMissing);
         assert!(is_overrated(Findings::NONE, &status));
         assert!(!is_overrated(Findings::NONE.with(Finding::ProgramMissing), &status));
+        let status = NodeStatus {
+            software_differences: vec!["/etc/odbc.ini differs".to_owned()],
+            ..NodeStatus::default()
+        };
+        assert!(is_overrated(Findings::NONE, &status));
     }
 
     #[test]

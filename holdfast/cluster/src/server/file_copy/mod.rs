@@ -1,7 +1,8 @@
 //! Reads a file on one node, and installs it with its owner and mode on another. No symbolic link is followed.
 //!
-//! Files travel in three kinds of message: a `SharedFile` goes with the configuration (`files`), a `Tree` is a path
-//! with everything below it (`tree`), and a `Change` is a file whose contents are fetched in parts (`local_changes`).
+//! Files travel in four kinds of message: a `SharedFile` goes with the configuration (`files`), a `Tree` is a path
+//! with everything below it (`tree`), a `Change` is a file whose contents are fetched in parts (`local_changes`), and
+//! a `UsedCopy` is one path that the PBX uses.
 //! Each comes down to a path, an `Access` and contents. The *contents* of a link are its target.
 
 pub mod tree;
@@ -19,6 +20,8 @@ use holdfast_system::escape;
 use holdfast_system::safe_path::{RootedPath, unless_missing};
 use rustix::fs::{FileType, OFlags, RenameFlags};
 
+/// The record of the files that the PBX uses fits into a message of this size, and so does each file that is copied.
+pub const USED_MESSAGE_BYTES_MAX: usize = 48 << 20;
 pub const ACL: &str = "system.posix_acl_access";
 /// The tag of the ACL's entry for the file's own group.
 const ACL_GROUP: u8 = 4;
@@ -66,7 +69,7 @@ pub(crate) fn is_public(directories: &[Access]) -> bool {
 
 /// Creates the missing directories above a copy like the `parents` of its original. It fails if every user could reach
 /// the copy, but not the original.
-pub(crate) fn prepare_parents(copy: &RootedPath, parents: &[Access]) -> io::Result<()> {
+pub fn prepare_parents(copy: &RootedPath, parents: &[Access]) -> io::Result<()> {
     let depth = |path: &RootedPath| path.relative().components().count();
     let Some(parent) = copy.parent() else { return Ok(()) };
     parent.create_directories(&mut |new| match parents.get(depth(&parent) - depth(new)) {

@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::server::file_copy::{self, access_of, access_of_parents};
 
-pub use self::replicated::{ReplicatedDigests, read_replicated};
+pub use self::replicated::{ReplicatedDigests, ReplicatedSettings, read_replicated};
 pub use self::walk::is_watched;
 
 /// This directory, next to the configuration, has the baselines.

@@ -1,13 +1,15 @@
 //! Reads a replicated file from this node's store, because a standby has no mount.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use holdfast_storage::RealStore;
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{Ino, Time};
+use holdfast_system::{named_paths, transient};
 
 use super::{CHUNK_BYTES, LISTED_MAX};
 
@@ -61,5 +63,49 @@ impl ReplicatedDigests {
             self.0.insert(ino, (inode.ctime, hasher.finalize().to_string()));
         }
         Ok(Some(self.0[&ino].1.clone()))
+    }
+}
+
+/// The paths that each replicated file of settings names, with the file's time of change when it was read.
+#[derive(Default)]
+pub struct ReplicatedSettings(BTreeMap<Ino, (Time, BTreeSet<PathBuf>)>);
+
+impl ReplicatedSettings {
+    /// Returns the paths that the files and links name in those of the `binds` that hold settings. What cannot be read
+    /// is left out, because it may just have been deleted, and the scrub reports any other cause.
+    pub fn named_paths<'a>(
+        &mut self,
+        store: &RealStore,
+        binds: impl Iterator<Item = &'a PathBuf>,
+    ) -> BTreeSet<PathBuf> {
+        let settings = binds.filter(|bind| named_paths::has_settings(bind));
+        let mut pending: Vec<Ino> = settings.filter_map(|bind| find(store, bind).ok()?).collect();
+        let mut earlier = std::mem::take(&mut self.0);
+        let mut room = named_paths::FILES_MAX;
+        let mut named = BTreeSet::new();
+        while let Some(ino) = pending.pop() {
+            let Ok(inode) = store.inode(ino) else { continue };
+            if inode.is_dir() {
+                let children = store.readdir(ino, 0, room).unwrap_or_default();
+                room -= children.len();
+                let is_leftover = |name: &[u8]| transient::is_name(OsStr::from_bytes(name).as_ref());
+                pending.extend(
+                    children
+                        .iter()
+                        .filter(|(_, child)| !is_leftover(&child.name))
+                        .map(|(_, child)| child.ino),
+                );
+            } else if inode.is_symlink() {
+                named.extend(Some(PathBuf::from(OsStr::from_bytes(&inode.target))).filter(|path| path.is_absolute()));
+            } else if inode.is_file() && inode.size <= named_paths::TEXT_BYTES_MAX {
+                let known = earlier.remove(&ino).filter(|(time, _)| *time == inode.ctime);
+                let read_paths = || Some(named_paths::in_text(&store.read(ino, 0, inode.size as usize).ok()?));
+                if let Some(paths) = known.map(|(_, paths)| paths).or_else(read_paths) {
+                    named.extend(paths.iter().cloned());
+                    self.0.insert(ino, (inode.ctime, paths));
+                }
+            }
+        }
+        named
     }
 }

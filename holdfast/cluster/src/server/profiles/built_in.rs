@@ -23,7 +23,7 @@ pub const ALL: &[(&str, &[(&str, &str)])] = &[
         "rtpengine.sh",
         "add-subscribers.sh"
     ),
-    directory!("asterisk", "directories.sh", "files.sh", "locks.sh"),
+    directory!("asterisk", "directories.sh", "locks.sh"),
     directory!("freepbx", "web-directories.sh", "crontab.sh"),
     directory!(
         "freeswitch",

@@ -1,8 +1,6 @@
 //! Adds to a migration what the PBX's own settings say about its directories and files.
 //!
-//! To *take in* a directory is to replicate it. A path that is not replicated can be *compared* instead: it is added to
-//! a unit's `compare` list, and status reports if it differs between the nodes. `holdfast config update` uses this
-//! module too.
+//! To *take in* a directory is to replicate it. `holdfast config update` uses this module too.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,11 +11,12 @@ use holdfast_cluster::server::services;
 use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::question;
 use holdfast_config::{ClassRule, Unit, UnitControl, edit};
-use holdfast_system::{escape, links};
+use holdfast_system::directories::is_shared;
+use holdfast_system::escape;
 
-use crate::migrate::{Common, is_shared, ownership};
-use crate::paths::{list_paths, replicated_directories};
-use crate::profile::{CERTBOT, Directories, Profile};
+use crate::migrate::certbot::{self, CERTBOT};
+use crate::migrate::ownership;
+use crate::profile::{Directories, Profile};
 use crate::server::databases;
 
 /// The PBX whose settings are examined.
@@ -71,32 +70,26 @@ impl Discovery<'_> {
         }
         // Take in each directory from the settings that is not handled yet and that a bind may cover.
         for directory in found {
-            let is_settled = taken
-                .iter()
-                .any(|path| directory.starts_with(path) || path.starts_with(&directory))
-                || self.units.iter().any(|unit| unit.accepts_local(&directory));
-            if !is_settled && !is_shared(&directory) && (is_of_pbx(&directory) || self.ask(&directory)?) {
+            if !self.is_settled(&directory, &taken)
+                && !is_shared(&directory)
+                && (is_of_pbx(&directory) || self.ask(&directory)?)
+            {
                 taken.push(directory);
             }
         }
-        // For each file that the settings name, consider its directory. Ask only once about each.
-        let mut declined = BTreeSet::new();
-        for file in &of_settings.files {
-            let common = Common {
-                replicated: &taken,
-                units: &self.units,
-            };
-            let directory = common.need_of(file).and_then(|need| need.directory);
-            let Some(directory) = directory.filter(|directory| !declined.contains(directory)) else {
-                continue;
-            };
-            if is_of_pbx(&directory) || self.ask_for_directory_of(file, &directory)? {
-                taken.push(directory);
-            } else {
-                declined.insert(directory);
-            }
+        let certbot = Path::new(CERTBOT);
+        if !self.is_settled(certbot, &taken) && certbot::is_used(certbot, &taken) && self.ask_for_certbot()? {
+            taken.push(certbot.to_owned());
         }
         Ok(taken.split_off(known))
+    }
+
+    /// Returns true if the directory overlaps one that is taken in, or if a unit accepts that it is local.
+    fn is_settled(&self, directory: &Path, taken: &[PathBuf]) -> bool {
+        taken
+            .iter()
+            .any(|path| directory.starts_with(path) || path.starts_with(directory))
+            || self.units.iter().any(|unit| unit.accepts_local(directory))
     }
 
     /// Returns a function that tells whether a path may be taken in without a question.
@@ -108,58 +101,16 @@ impl Discovery<'_> {
         move |path| ownership::is_of_pbx(path, &places, &users)
     }
 
-    /// Works like `with_named_files`, and tells the operator which paths are compared. Returns the new text, and those
-    /// of the paths that the migration must not copy to the other servers.
-    pub(super) fn compare_named_files(&self, file: &Path, text: &str) -> Result<(String, Vec<PathBuf>)> {
-        let (text, compared) = self.with_named_files(file, text, &[])?;
-        let future = holdfast_config::parse_without_keys(file, &text)?;
-        let replicated = replicated_directories(&future);
-        let is_of_pbx = self.ownership();
-        let mut unconfirmed = compared.clone();
-        unconfirmed.retain(|path| match links::leads_into(path, &replicated) {
-            // Only the link itself would be copied, so the directory that contains it decides.
-            true => !is_of_pbx(&path.with_file_name("")),
-            // A copy of a directory would remove the other programs' files from it.
-            false => path.is_dir() || !is_of_pbx(path),
-        });
-        if !compared.is_empty() {
-            say(&format!(
-                "The servers compare {}, which the PBX's settings name.",
-                list_paths(&compared)
-            ))?;
-        }
-        if !unconfirmed.is_empty() {
-            say("If status then reports a difference, copy the files with `holdfast pbx sync`.")?;
-        }
-        Ok((text, unconfirmed))
-    }
-
-    /// Extends the future configuration `text` for the paths that the PBX's settings name outside the replicated
-    /// directories and the `added` ones. They go into the main unit's `compare` and `requires`. Returns the new text
-    /// and the compared paths.
-    pub(crate) fn with_named_files(
-        &self,
-        file: &Path,
-        text: &str,
-        added: &[PathBuf],
-    ) -> Result<(String, Vec<PathBuf>)> {
+    /// Adds the files that the profile names to the main unit's `requires` in the future configuration `text`.
+    pub(crate) fn with_required_files(&self, file: &Path, text: &str) -> Result<String> {
         let future = holdfast_config::parse_without_keys(file, text)?;
-        let mut replicated = replicated_directories(&future);
-        replicated.extend_from_slice(added);
-        let common = Common {
-            replicated: &replicated,
-            units: &future.units,
-        };
-        let named = paths_in_settings(self.profile);
-        let shared = named.replicated.iter().filter(|directory| is_shared(directory));
-        let needs = shared.chain(&named.files).filter_map(|path| common.need_of(path));
-        let compared: BTreeSet<PathBuf> = needs.flat_map(|need| need.compared).collect();
-        let compared: Vec<PathBuf> = compared.into_iter().collect();
-
-        let text = edit::with_paths(file, text, (self.main_unit(), "compare"), &compared)?;
-        let required: Vec<PathBuf> = common.required(&named).into_iter().collect();
-        let text = edit::with_paths(file, &text, (self.main_unit(), "requires"), &required)?;
-        Ok((text, compared))
+        let replicated = crate::paths::replicated_directories(&future);
+        let mut files = paths_in_settings(self.profile).files;
+        files.retain(|path| {
+            let is_listed = |unit: &Unit| unit.requires.contains(path) || unit.compare.contains(path);
+            path.exists() && !self.is_settled(path, &replicated) && !future.units.iter().any(is_listed)
+        });
+        Ok(edit::with_paths(file, text, (self.main_unit(), "requires"), &files)?)
     }
 
     /// Returns the index of the last critical unit, or 0 if there is none.
@@ -183,19 +134,14 @@ impl Discovery<'_> {
         question::confirm("Take it in? Its contents then move with the PBX.")
     }
 
-    /// Asks whether to take in the directory of a file that the settings name.
-    ///
-    /// If nobody can be asked, the answer is no, and the file is compared instead. The exception is certbot's
-    /// directory: comparing would not do there, because certbot replaces its certificates every two months.
-    fn ask_for_directory_of(&self, file: &Path, directory: &Path) -> Result<bool> {
+    /// Asks whether to take in certbot's directory. If nobody can be asked, the answer is yes, because otherwise only
+    /// this server would renew the certificate.
+    fn ask_for_certbot(&self) -> Result<bool> {
         if self.questions == Questions::Declined || !question::is_at_terminal() {
-            return Ok(directory == Path::new(CERTBOT));
+            return Ok(true);
         }
-        say(&format!("The PBX's settings name {}.", escape::path(file)))?;
-        question::confirm(&format!(
-            "Take {} in, so that it moves with the PBX? Otherwise the servers only compare the file.",
-            escape::path(directory)
-        ))
+        say("The PBX uses a certificate from certbot.")?;
+        question::confirm(&format!("Take {CERTBOT} in, so that the active node renews it?"))
     }
 
     /// Returns the class `database` for each database's directory, and the classes that follow from the PBX's settings.

@@ -23,6 +23,7 @@ use holdfast_health::status::view::{Cluster, is_up};
 use holdfast_health::status::{Owner, words};
 use holdfast_proto::control::{Account, SharedFile};
 use holdfast_proto::setup::{Equipment, MigrateRequest};
+use holdfast_proto::software::RecheckRequest;
 use holdfast_system::clock::Stopwatch;
 use holdfast_system::safe_path::RootedPath;
 use holdfast_system::{escape, systemctl};
@@ -49,10 +50,6 @@ pub struct Job {
     /// Those directories in `data` that were found in the PBX's settings, and that the operator has not named.
     #[serde(default)]
     pub(super) discovered: Vec<PathBuf>,
-    /// The files that the units compare between the nodes, but that are not copied to the other servers. The PBX's user
-    /// can edit the settings that name them, and so could have named any of root's files.
-    #[serde(default)]
-    pub(super) unconfirmed_files: Vec<PathBuf>,
     /// The text of this node's configuration after the migration.
     pub(super) text: String,
     /// The mount path during the import.
@@ -85,6 +82,9 @@ pub struct Job {
     /// not require those.
     #[serde(skip)]
     pub(super) awaits_prerequisites: [bool; 3],
+    /// The local files that the old PBX had open or mapped. Its next start need not open all of them again.
+    #[serde(skip)]
+    used_files: Vec<Vec<u8>>,
     /// How long the last pass of the import took.
     #[serde(skip)]
     pass_time: Duration,
@@ -154,7 +154,17 @@ impl job::Job for Job {
             Action::Confirm => self.confirm(cx),
             Action::GuardJobs => self.guard_jobs(cx),
             Action::UnguardJobs => self.own_jobs.undo(),
-            Action::InstallJobs(node) => self.install_jobs(cx, *node),
+            Action::InstallJobs(node) => {
+                let config = cx.config()?;
+                let request = RecheckRequest {
+                    add: std::mem::take(&mut self.used_files),
+                    ..RecheckRequest::default()
+                };
+                self.install_jobs(cx, *node)?;
+                // The node gets the PBX's local files before it may take over. The daemons repeat that if it fails.
+                let _ = block_on(Nodes(&config).recheck(config.this, request));
+                Ok(())
+            }
             Action::SurveyOldPbx => {
                 let was_running = self.old.was_running();
                 self.old
@@ -163,6 +173,7 @@ impl job::Job for Job {
                     self.old.was_running() == was_running,
                     "the PBX was started or stopped meanwhile. Repeat the command; it imports only the changes"
                 );
+                self.used_files = left_behind::read_files(&self.old, &self.future_config(cx)?);
                 Ok(())
             }
             Action::DisableOldPbx => self.old.disable(&self.future_config(cx)?.units),
@@ -281,7 +292,6 @@ impl Job {
             accept: false,
             is_conversion: false,
             discovered: Vec::new(),
-            unconfirmed_files: Vec::new(),
             volumes: BTreeMap::new(),
             is_confirmed,
             own_jobs: Default::default(),
@@ -289,17 +299,16 @@ impl Job {
             accounts: Vec::new(),
             with_classes: None,
             awaits_prerequisites: [false; 3],
+            used_files: Vec::new(),
             pass_time: Duration::ZERO,
         }
     }
 
-    /// Returns the PBX's files that the other servers get, without `unconfirmed_files`.
+    /// Returns the PBX's files that the other servers get.
     fn prerequisites(&self, cx: &Context) -> Result<Equipment> {
         let mut prerequisites = crate::server::prerequisites::read(&self.future_config(cx)?)?;
-        let is_unconfirmed = |path: &str| self.unconfirmed_files.iter().any(|file| file == Path::new(path));
         // The jobs follow in a step of their own, once the migration can no longer be undone.
         prerequisites.jobs.clear();
-        prerequisites.trees.retain(|tree| !is_unconfirmed(&tree.path));
         Ok(prerequisites)
     }
 

@@ -33,16 +33,12 @@ pub const NAME: &str = "migrate";
 /// How long to wait for the guards. A standby may be catching up, or a job may have a file open for a moment.
 const GUARDS_WITHIN: Duration = Duration::from_secs(3);
 
-/// This node's future configuration and the profile's files, and the compared files that the migration must not copy to
-/// the other servers.
-type Requested = (MigrateRequest, Vec<PathBuf>);
-
 pub struct Migration<'a> {
     pub data: &'a Data,
     /// Returns the further directories that the PBX's own settings name.
     pub discover: &'a dyn Fn() -> Result<Vec<PathBuf>>,
-    /// It may ask the operator.
-    pub request: &'a dyn Fn(&Data) -> Result<Requested>,
+    /// Returns this node's future configuration and the profile's files. It may ask the operator.
+    pub request: &'a dyn Fn(&Data) -> Result<MigrateRequest>,
     /// This node's configuration with the classes that it lacks and with `new_timeout`, if that changes it.
     pub with_classes: Option<String>,
     /// The election timeout that suits this PBX better than the present one.
@@ -80,11 +76,10 @@ impl Migration<'_> {
             return Ok(Ended::Unchanged);
         }
         let data = &data.with((self.discover)()?);
-        let (request, unconfirmed_files) = (self.request)(data)?;
+        let request = (self.request)(data)?;
         let mut job = Job::new(data.clone(), &config, request, cx.is_confirmed || cx.is_dry_run);
         job.accept = self.accept;
         job.with_classes = self.with_classes.clone();
-        job.unconfirmed_files = unconfirmed_files;
         job.awaits_prerequisites = [true; 3];
         job.discovered = data.besides(self.data.directories());
         cx.say(&format!("The cluster takes in {}.", list_paths(data.directories())));

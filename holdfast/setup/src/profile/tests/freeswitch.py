@@ -285,14 +285,6 @@ class Formats(Site):
         settings = check.settings_of(check.configuration(self.freeswitch, "switch.conf"))
         self.assertEqual(settings, {"password": 'a&<!b&"c<', "name": "Ж <1>"})
 
-    def test_a_script_may_have_spaces_of_any_language_in_its_name(self):
-        script = self.top / "my 東京\u3000本社.lua"
-        script.touch()
-        switch.loaded_configuration().write_text(f"""<action application="lua" data="'{script}' 1"/>""")
-        with redirect_stdout(io.StringIO()) as output:
-            directories.main()
-        self.assertIn(f"file {script}", output.getvalue().splitlines())
-
 
 class Console(unittest.TestCase):
     def test_a_directory_of_the_service_may_have_quotes(self):
@@ -376,24 +368,6 @@ class FusionPbx(Site):
                 with patch("socket.gethostname", return_value=host), redirect_stdout(io.StringIO()):
                     adopt()
                 self.assertEqual(database.execute("SELECT * FROM registrations").fetchall(), [(host, host), ("other", "other")])
-
-
-class NamedFiles(unittest.TestCase):
-    def named(self, text):
-        return {file for tag in directories.tags(text) for file in directories.named_files(tag)} | set(directories.includes(text))
-
-    def test_certificates_scripts_and_includes_are_named_but_no_other_file(self):
-        with TemporaryDirectory() as top:
-            for name, text in [("ca", "-----BEGIN CERTIFICATE-----"), ("a.lua", ""), ("b.sh", ""), ("more.xml", ""), ("hostname", "")]:
-                Path(top, name).write_text(text)
-            named = self.named(f"""<param name="ssl-cacert-file" value="{top}/ca"/><!-- <action data="{top}/b.sh"/> -->
-                <action application='lua' data='{top}/a.lua a>b {top}/hostname'/><X-PRE-PROCESS cmd="include" data="{top}/*.xml"/>""")
-            self.assertEqual(named, {f"{top}/{name}" for name in ("ca", "a.lua", "more.xml")})
-        self.assertIn("/etc/ssl/pbx/agent.pem", self.named('<param name="tls-cert-dir" value="/etc/ssl/pbx"/>'))
-
-    def test_only_a_source_of_odbc_names_its_settings(self):
-        for source, is_odbc in [("odbc://cdr", True), ("cdr:user:secret", True), ("pgsql://host=db", False), ("", False)]:
-            self.assertEqual(self.named(f'<param name="core-db-dsn" value="{source}"/>'), {"/etc/odbc.ini"} if is_odbc else set())
 
 
 if __name__ == "__main__":

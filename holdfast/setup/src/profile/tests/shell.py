@@ -66,18 +66,6 @@ class FusionPbx(Server):
         (self.top / "holdfast-binds.conf").touch()
         self.assertEqual([output(0), output(1)], ["ran\n", ""])
 
-    def test_the_certificates_of_the_web_server_are_named(self):
-        settings = 'ssl_certificate\t/a/full.pem;\n  ssl_certificate_key "/a/key.pem";\n#ssl_certificate /old;\nssl_ciphers /x;'
-        self.stub("nginx", f"echo '{settings}'")
-        lines = self.run_with_stubs(["sh", PROFILES / "fusionpbx/web-directories.sh"]).stdout.splitlines()
-        self.assertEqual([line for line in lines if not line.split()[1].startswith(("/etc", "/usr", "/var"))], ["file /a/full.pem", "file /a/key.pem"])
-
-    def test_a_certificate_in_quotes_may_have_any_name(self):
-        (self.top / "site").write_text("""ssl_certificate "/a/my 東京;.pem";\nssl_certificate_key '/a/my key.pem'; # "old"\n""")
-        self.stub("nginx", f"cat {self.top}/site")
-        lines = self.run_with_stubs(["sh", PROFILES / "fusionpbx/web-directories.sh"]).stdout.splitlines()
-        self.assertEqual({line for line in lines if " /a/" in line}, {"file /a/my 東京;.pem", "file /a/my key.pem"})
-
     def test_postgresqls_version_is_that_of_the_installed_cluster_on_the_usual_port(self):
         script = (PROFILES / "fusionpbx/postgresql-version.sh").read_text()
         script = script.replace("/etc/postgresql", str(self.top)).replace("/usr/lib/postgresql", str(self.top))
@@ -98,51 +86,6 @@ class Asterisk(Server):
         path.write_text(text.replace("TOP", str(self.top)))
         return path
 
-    def named_files(self):
-        ended = self.run_with_stubs(["sh", PROFILES / "asterisk/files.sh", self.top / "etc", self.top / "agi"])
-        self.assertEqual((ended.returncode, ended.stderr), (0, ""))
-        lines = ended.stdout.replace(f"{self.top}/", "").splitlines()
-        return sorted(line for line in lines if not line.startswith("file etc/") and "openssl" not in line)
-
-    def test_certificates_scripts_includes_and_prompts_are_named_but_no_comment_or_other_file(self):
-        for name in ("my key", "old.pem", "block.pem"):
-            self.write(f"keys/{name}", "Bag Attributes\n-----BEGIN PRIVATE KEY-----\n")
-        for name in ("bill.php", "prompts/hello.wav", "hostname", "after.sh", "agi/lookup", "bin/route.py"):
-            self.write(name)
-        self.write("notify").chmod(0o755)
-        self.write("site/a b.conf", "exten => 1,1,AGI(TOP/bill.php,x)\n")
-        self.write("etc/pjsip.conf", "priv_key_file = TOP/keys/my key ; TOP/keys/old.pem\r\n;--\ncert_file=TOP/keys/block.pem\n--;\n")
-        self.write(
-            "etc/extensions.conf",
-            ''';------ a ruler is no block comment
-            #tryinclude "TOP/site/*.conf"
-            #include absent.conf
-            BIN = TOP/bin
-            exten => 3,1,AGI(${BIN}/route.py)
-            exten => 2,1,System(TOP/notify ${FILE(TOP/hostname)}\\;TOP/after.sh)
-            same => n,Playback(TOP/prompts/hello)''',
-        )
-        self.write("etc/musiconhold.conf", "[default]\ndirectory=moh\n[site]\ndirectory => TOP/music\n")
-        self.write("etc/voicemail.conf", "101 => 1,Sales,sales@example.com\n")
-        expected = ["/usr/sbin/sendmail", "after.sh", "agi/lookup", "bill.php", "bin/route.py"]
-        expected += ["keys/my key", "music", "notify", "prompts/hello.wav", "site/a b.conf"]
-        self.assertEqual(self.named_files(), [f"file {name}" for name in expected])
-
-    def test_a_named_file_may_have_spaces_separators_and_any_script(self):
-        names = ["a;b.sh", "inc/a>b.conf", "my bin/route.py", "my bin/счёт.php", "my prompts/你好.wav"]
-        for name in names:
-            self.write(name)
-        self.write("etc/voicemail.conf", "externnotify = TOP/a\\;b.sh ; comment\n#include <TOP/inc/a>b.conf>\n")
-        self.write(
-            "etc/extensions.conf",
-            """BIN = TOP/my bin ; comment
-            exten => 1,1,AGI(${BIN}/route.py)
-            same => n,AGI(TOP/my bin/счёт.php,x)
-            same => n,System(TOP/absent --key old.pem)
-            same => n,Playback(beep&TOP/my prompts/你好)""",
-        )
-        self.assertEqual(self.named_files(), [f"file {name}" for name in names])
-
     def test_the_directories_of_a_stopped_asterisk_are_read_as_it_would_read_them(self):
         for name in ("my data;1/moh/a", "ключи/keys/a", "old/a", "a&b|c/a"):
             self.write(name)
@@ -150,7 +93,7 @@ class Asterisk(Server):
         self.write("etc/asterisk.conf", f"[directories]\n{settings}")
         self.stub("asterisk", "exit 1")
         script = (PROFILES / "asterisk/directories.sh").read_text().replace("/etc/asterisk", f"{self.top}/etc")
-        lines = self.run_with_stubs(["sh", "-c", script, "sh", "/dev/null"]).stdout.replace(f"{self.top}/", "").splitlines()
+        lines = self.run_with_stubs(["sh", "-c", script]).stdout.replace(f"{self.top}/", "").splitlines()
         self.assertEqual(lines[:3], ["default ключи/keys", "default a&b|c", "default my data;1/moh"])
 
     def test_locks_are_found_in_the_spool_that_asterisk_uses(self):
@@ -164,13 +107,6 @@ class Asterisk(Server):
             locks = [self.write(f"{spool}/voicemail/{name}/{name}/INBOX/.lock") for name in NAMES]
             self.run_with_stubs(["sh", "-c", script, "sh", "remove"], LC_ALL="C.UTF-8")
             self.assertEqual([lock for lock in locks if lock.exists()], [], section)
-
-    def test_the_data_sources_count_only_for_an_enabled_connection(self):
-        disabled = "[ENV]\n[asterisk]\nenabled => no\ndsn => asterisk\n"
-        self.write("etc/res_odbc.conf", disabled + "#include more.conf\n")
-        self.assertEqual(self.named_files(), [])
-        self.write("etc/more.conf", "[cdr]\ndsn=cdr\n")
-        self.assertIn("file /etc/odbc.ini", self.named_files())
 
     def test_only_the_empty_locks_of_mailboxes_are_removed(self):
         self.write("etc/asterisk.conf", "[directories]\nastspooldir => TOP/spool ; moved\n")

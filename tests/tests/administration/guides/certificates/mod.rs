@@ -45,19 +45,16 @@ fn a_renewed_certificate_and_the_sites_files_reach_the_standby_or_status_names_t
     }
     sh(n2, "echo own >/root/bill.sh");
     let migrated = sh(n1, &format!("{migrate} --yes"));
-    assert!(migrated.contains("/etc/letsencrypt") && migrated.contains("The servers compare /etc/odbc.ini, "));
+    assert!(migrated.contains("/etc/letsencrypt"));
 
-    // A file of root's outside the profile's places is compared, but replaced only by the operator's command.
-    wait_output(
-        n1,
-        STATUS,
-        "software differs from the active node: /root/bill.sh differs",
-    );
+    // No call has run the scripts. One that the standby has is replaced only by the operator's command.
+    wait_output(n1, STATUS, "/root/bill.sh");
     sh(
         n2,
-        "grep own /root/bill.sh; test -x /usr/local/bin/notify; test -L /etc/ssl/private/web.key; grep cdr /etc/odbc.ini",
+        "grep own /root/bill.sh; test -x /usr/local/bin/notify; test -L /etc/ssl/private/web.key",
     );
     sh(n1, "! findmnt /etc/ssl/private; holdfast pbx sync --yes");
+    sh(n2, "grep cdr /etc/odbc.ini");
     wait_ok(n1);
 
     let first = authority.register_phone(&machines).unwrap();
@@ -98,22 +95,29 @@ fn a_renewed_certificate_and_the_sites_files_reach_the_standby_or_status_names_t
     for difference in [
         "[server-differs] n1: its time zone is Etc/UTC, but that of n2 is US/Eastern",
         "its limit on open files for asterisk is 512",
-        "libmaodbc.so, which the PBX needs",
+        "libmaodbc.so of the package odbc-mariadb",
         "no timer that renews certbot's certificates",
         "timedatectl set-timezone US/Eastern",
     ] {
         wait_output(n3, STATUS, difference);
     }
+    sh(n1, "mv /root/libmaodbc.so /usr/lib/*/odbc");
     sh(n2, "holdfast clear; holdfast switchover n1");
     sh(n1, "grep n1 /var/lib/asterisk/licenses/g729.lic");
     wait_ok(n1);
 
-    wait_output(n1, DOCTOR, "name are replicated or compared");
     sh(
         n1,
         r"mkdir /opt/fax; touch /opt/fax/send.sh /usr/local/sbin/page.sh
         printf 'exten => 601,1,System(/opt/fax/send.sh|/usr/local/sbin/page.sh)\n' >>/etc/asterisk/extensions.conf",
     );
-    let advice = wait_output(n1, DOCTOR, "holdfast migrate --add /opt/fax");
-    assert!(advice.contains("name /usr/local/sbin/page.sh, which a standby may lack"));
+    sh(n1, "holdfast doctor || true");
+    sh(n2, "test -e /opt/fax/send.sh; test -e /usr/local/sbin/page.sh");
+
+    let rules = "add table inet site; add chain inet site input { type filter hook input priority 0; }";
+    sh(
+        n2,
+        &format!("nft '{rules}; add rule inet site input tcp dport 5061 drop'"),
+    );
+    assert!(sh(n1, DOCTOR).contains("n2: its firewall does not open TCP port 5061"));
 }

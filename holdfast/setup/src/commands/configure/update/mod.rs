@@ -118,7 +118,7 @@ impl UpdateProfile {
         } else if plan.declined == 0 {
             say(&nothing)?;
         }
-        for lack in crate::doctor::left_to_operator(&plan.future, &profile.directories()?) {
+        if let Some(lack) = crate::doctor::machine_bound_files(&plan.future, &profile.directories()?) {
             say(&format!("WARNING: {} {}", lack.what, lack.advice))?;
         }
         if self.dry_run {
@@ -192,9 +192,9 @@ impl UpdateProfile {
                 directories.push(directory);
             }
         }
-        let with_files = paths::with_named_files(&future, &text, profile, &directories)?;
+        let with_files = paths::with_required_files(&future, &text, profile)?;
         let difference = Difference {
-            subject: "the PBX's settings name files that a standby may lack".to_owned(),
+            subject: "the profile names files that a standby may lack".to_owned(),
             lines: update::diff_lines(&text, &with_files),
         };
         if with_files != text && offer(difference)? {

@@ -1,4 +1,4 @@
-//! Finds what an update must replicate or compare: the profile's new binds, and what the PBX's own settings name.
+//! Finds what an update must replicate or require: the profile's new binds, and what the PBX's own settings name.
 
 use std::path::{Path, PathBuf};
 
@@ -34,9 +34,7 @@ pub(super) fn new_directories(future: &Config, profile: &Profile, new_binds: &[P
     Ok(directories)
 }
 
-/// Returns the configuration `text`, extended so that the nodes compare the files that the PBX's settings name outside
-/// the replicated directories. The `added` directories count as replicated.
-pub(super) fn with_named_files(future: &Config, text: &str, profile: &Profile, added: &[PathBuf]) -> Result<String> {
-    let (text, _) = discovery(future, profile).with_named_files(&future.file, text, added)?;
-    Ok(text)
+/// Returns the configuration `text`, extended so that a unit requires the files that the profile names.
+pub(super) fn with_required_files(future: &Config, text: &str, profile: &Profile) -> Result<String> {
+    discovery(future, profile).with_required_files(&future.file, text)
 }

@@ -1,0 +1,233 @@
+//! Learns from fanotify which files the units' processes open. The kernel only notifies, so no process waits for this.
+//!
+//! The kernel reports every open on a file system, with the id of the process. That process's cgroup says whether it
+//! belongs to a unit, but can be read only while it lives. A script's `cat` lives for a millisecond, so a thread with
+//! real-time priority reads each event at once. During a flood of other programs' events, as a backup causes, the thread
+//! reads them in batches instead, and may then miss a short-lived process.
+
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap};
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use std::{fs, io, thread};
+
+use holdfast_system::clock::boottime_ms;
+use holdfast_system::mounts::{self, Mount};
+use holdfast_system::processes::{Cgroups, Process, Use};
+use holdfast_system::safe_path::path_of;
+use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
+use parking_lot::Mutex;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{AtFlags, StatxFlags};
+
+use crate::realtime;
+
+/// The limit on the paths between two calls of `take`.
+const BATCH_MAX: usize = 20_000;
+/// A program often renames the file that it has written. This many are kept open to learn their final names.
+const KEPT_OPEN_MAX: usize = 64;
+/// What is known about a process is forgotten after this time, because it may move to another cgroup.
+const REMEMBERED_MS: u64 = 1000;
+/// This many reads within `REMEMBERED_MS`, each without a new process or one of a unit, are a flood.
+const FLOOD_READS: u32 = 200;
+/// The thread does not pause for this long after such a process, because a script's next process follows at once.
+const ALERT_MS: u64 = 3;
+const FLOOD_PAUSE: Duration = Duration::from_millis(10);
+/// The thread checks this often whether it is still needed.
+const IDLE: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+
+/// The paths that the processes of each cgroup have used.
+pub(super) type Batch = BTreeMap<(Arc<Cgroups>, PathBuf), Use>;
+type Filter = Box<dyn Fn(&Cgroups) -> bool + Send + Sync>;
+
+/// Dropping this ends the notifications.
+pub(super) struct Opens {
+    group: Fanotify,
+    is_wanted: Filter,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    watched: Vec<Mount>,
+    batch: Batch,
+    written: Vec<(Arc<Cgroups>, OwnedFd)>,
+}
+
+impl Opens {
+    /// Begins to collect the opens of the processes whose cgroups are wanted, on the file systems given to `watch`.
+    pub(super) fn start(is_wanted: Filter) -> io::Result<Arc<Self>> {
+        // Without O_NONBLOCK, reading an event would wait for a program that has a lease on the file.
+        let group = Fanotify::init(
+            InitFlags::FAN_CLASS_NOTIF | InitFlags::FAN_CLOEXEC | InitFlags::FAN_NONBLOCK,
+            EventFFlags::O_RDONLY | EventFFlags::O_CLOEXEC | EventFFlags::O_NONBLOCK,
+        )?;
+        let opens = Arc::new(Self {
+            group,
+            is_wanted,
+            state: Mutex::default(),
+        });
+        let weak = Arc::downgrade(&opens);
+        let thread = thread::Builder::new().name("opens".to_owned());
+        thread.spawn(move || Reader::default().run(&weak))?;
+        Ok(opens)
+    }
+
+    /// Adds the file system of this mount.
+    pub(super) fn watch(&self, mount: &Mount) -> io::Result<()> {
+        if self.state.lock().watched.contains(mount) {
+            return Ok(());
+        }
+        let events = MaskFlags::FAN_OPEN | MaskFlags::FAN_OPEN_EXEC | MaskFlags::FAN_CLOSE_WRITE | MaskFlags::FAN_ONDIR;
+        let flags = MarkFlags::FAN_MARK_ADD | MarkFlags::FAN_MARK_FILESYSTEM;
+        self.group.mark(flags, events, rustix::fs::CWD, Some(&mount.point))?;
+        self.state.lock().watched.push(mount.clone());
+        Ok(())
+    }
+
+    /// Returns what was collected since the last call.
+    pub(super) fn take(&self) -> Batch {
+        let mut state = self.state.lock();
+        let mut batch = std::mem::take(&mut state.batch);
+        let written = std::mem::take(&mut state.written);
+        drop(state);
+        for (cgroups, file) in written {
+            if let Ok(path) = fs::read_link(path_of(&file)) {
+                batch.insert((cgroups, path), Use::Written);
+            }
+        }
+        batch
+    }
+}
+
+#[derive(Default)]
+struct Reader {
+    /// The cgroups of each recent process, or `None` if it is not wanted.
+    processes: HashMap<i32, Option<Arc<Cgroups>>>,
+    /// The mounts of recent containers, by id.
+    container_mounts: HashMap<u64, Mount>,
+    forget_at_ms: u64,
+}
+
+impl Reader {
+    fn run(mut self, opens: &Weak<Opens>) {
+        // Without the priority, more short-lived processes are missed. The VIP's thread has logged the same failure.
+        let _ = realtime::ask_for_priority(1);
+        let mut useless_reads = 0;
+        let mut alert_until_ms = 0;
+        while let Some(opens) = opens.upgrade() {
+            // A failed read has consumed an event whose file cannot be opened, or has found none.
+            let Ok(events) = opens.group.read_events() else {
+                if useless_reads >= FLOOD_READS && boottime_ms() > alert_until_ms {
+                    thread::park_timeout(FLOOD_PAUSE);
+                }
+                let _ = poll(&mut [PollFd::new(&opens.group.as_fd(), PollFlags::IN)], Some(&IDLE));
+                continue;
+            };
+            if boottime_ms() >= self.forget_at_ms {
+                self.processes.clear();
+                self.container_mounts.clear();
+                self.forget_at_ms = boottime_ms() + REMEMBERED_MS;
+                useless_reads = 0;
+            }
+            match events.iter().filter(|event| self.hear(&opens, event)).count() {
+                0 => useless_reads += 1,
+                _ => alert_until_ms = boottime_ms() + ALERT_MS,
+            }
+        }
+    }
+
+    /// Returns true if the event's process is new or wanted.
+    fn hear(&mut self, opens: &Opens, event: &FanotifyEvent) -> bool {
+        // The id is 0 for a process outside this container.
+        let Some(file) = event.fd().filter(|_| event.pid() != 0) else {
+            return false;
+        };
+        // A process joins its unit's cgroup between fork and exec.
+        let is_new = event.mask().contains(MaskFlags::FAN_OPEN_EXEC) || !self.processes.contains_key(&event.pid());
+        if is_new {
+            let text = Process::with_id(event.pid()).text("cgroup");
+            let known = self.processes.entry(event.pid()).or_default();
+            if !text.is_empty() {
+                *known = Some(Cgroups::parse(&text)).filter(&opens.is_wanted).map(Arc::new);
+            }
+        }
+        let Some(cgroups) = self.processes[&event.pid()].clone() else {
+            return is_new;
+        };
+        let Ok(mut path) = fs::read_link(path_of(&file)) else {
+            return true;
+        };
+        let is_container = cgroups.container().is_some();
+        if is_container {
+            match self.on_host(opens, event.pid(), file, &path) {
+                Some(on_host) => path = on_host,
+                None => return true,
+            }
+        }
+        let is_written = event.mask().contains(MaskFlags::FAN_CLOSE_WRITE);
+        let usage = if is_written { Use::Written } else { Use::Read };
+        let mut state = opens.state.lock();
+        if is_written && !is_container && state.written.len() < KEPT_OPEN_MAX {
+            let kept = file.try_clone_to_owned().map(|file| (cgroups.clone(), file));
+            state.written.extend(kept);
+        }
+        if state.batch.len() < BATCH_MAX {
+            let known = state.batch.entry((cgroups, path)).or_insert(usage);
+            *known = usage.max(*known);
+        }
+        true
+    }
+
+    /// Returns the server's path of a file that a container has opened in a volume.
+    fn on_host(&mut self, opens: &Opens, process: i32, file: BorrowedFd<'_>, path: &Path) -> Option<PathBuf> {
+        let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+        let id = rustix::fs::statx(file, "", flags, StatxFlags::MNT_ID).ok()?.stx_mnt_id;
+        let mount = match self.container_mounts.entry(id) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => {
+                let table = mounts::of(&Process::with_id(process).0).ok()?;
+                // A file of the image may be in no mount of the table.
+                unknown.insert(table.into_iter().find(|mount| mount.id == id).unwrap_or_default())
+            }
+        };
+        let location = mount.locate(path).filter(|_| mount.point.parent().is_some())?;
+        let watched = &opens.state.lock().watched;
+        watched.iter().find_map(|mount| mount.path_of(&location))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_system::{Limit, Program};
+
+    use super::*;
+
+    #[test]
+    fn the_files_of_a_wanted_cgroup_are_reported_under_their_final_names() {
+        let top = tempfile::tempdir_in("/var/lib").unwrap();
+        let name = format!("opens-test-{}", std::process::id());
+        let cgroup = mounts::cgroups().unwrap().join(&name);
+        let opens = Opens::start(Box::new(move |cgroups| cgroups.contains(&name))).unwrap();
+        opens
+            .watch(mounts::containing(top.path(), &mounts::own().unwrap()).unwrap())
+            .unwrap();
+        let script = r#"touch read foreign; mkdir "$1"
+            sh -c 'echo $$ >"$1/cgroup.procs"; exec sh -c ": <read; echo >new; mv new written; sleep 1"' sh "$1"
+            rmdir "$1""#;
+        let words = ["sh", "-ec", script, "sh", cgroup.to_str().unwrap()];
+        let mut shell = Program::from_words(&words, Limit::Total(Duration::from_secs(60)));
+        shell.current_dir(top.path()).output().unwrap();
+
+        let found: BTreeMap<PathBuf, Use> = opens
+            .take()
+            .into_iter()
+            .map(|((_, path), usage)| (path, usage))
+            .collect();
+        let usage = |name: &str| found.get(&top.path().join(name)).copied();
+        let expected = [Some(Use::Read), Some(Use::Written), None];
+        assert_eq!(["read", "written", "foreign"].map(usage), expected);
+    }
+}
