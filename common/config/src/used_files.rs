@@ -17,10 +17,13 @@ use crate::{Config, Unit};
 pub const PATHS_MAX: usize = 10_000;
 const PATH_BYTES_MAX: usize = 1024;
 
+/// Programs create and remove directories in these, so only one that the PBX's settings name is needed.
+const TEMPORARY: [&str; 3] = ["/dev/shm", "/tmp", "/var/tmp"];
+
 /// The paths that belong to one machine, separated by white space. A final `*` stands for the rest of a name.
 const OF_MACHINE: [&str; 7] = [
-    // Temporary files, and what the kernel provides.
-    "/boot /dev /proc /run /snap /swap* /sys /tmp /var/lock /var/run /var/tmp",
+    // What the kernel provides, and what each boot creates.
+    "/boot /dev /proc /run /snap /swap* /sys /var/lock /var/run",
     // The machine's identity. `server-differs` covers the time zone.
     "/etc/adjtime /etc/crypttab /etc/default/locale /etc/fstab /etc/holdfast /etc/hostname /etc/locale.* /etc/localtime
      /etc/machine-* /etc/mailname /etc/ssh/ssh_host_* /etc/ssh/sshd_* /etc/ssl/certs/ssl-cert-snakeoil.pem
@@ -44,7 +47,8 @@ const OF_MACHINE: [&str; 7] = [
 ];
 /// The names that belong to one machine in any directory: caches, logins and licences. A first `*` stands for the
 /// beginning of a name.
-const NAMES_OF_MACHINE: &str = "__pycache__ .cache .npm .pm2 .rnd *.cache *.pyc *_history .bash* .profile \
+const NAMES_OF_MACHINE: &str = "__pycache__ .cache .npm .pm2 .rnd *.cache *.pyc .asterisk_history .fs_cli_history \
+                                .mysql_history .psql_history .python_history .bash* .profile \
                                 authorized_keys* licences licenses *.lic *.licence *.license *.zl";
 
 /// What a standby needs because the PBX has used a path.
@@ -71,6 +75,10 @@ pub struct Scope {
 /// Returns the file in which vip-agent lists the used paths for the daemon with this socket.
 pub fn sightings_file(socket: &Path) -> PathBuf {
     socket.with_extension("units").join("used")
+}
+
+pub fn is_temporary(path: &Path) -> bool {
+    TEMPORARY.iter().any(|place| path.starts_with(place))
 }
 
 fn matches(pattern: &str, text: &[u8]) -> bool {
@@ -124,14 +132,14 @@ impl Scope {
         let mut others = self.replicated.iter().chain(&self.left_out);
         path.is_absolute()
             && text.len() <= PATH_BYTES_MAX
-            && !self.of_machine.iter().any(|pattern| matches(pattern, text))
+            && (is_temporary(path) || !self.of_machine.iter().any(|pattern| matches(pattern, text)))
             && !others.any(|above| path.starts_with(above))
             && !text.split(|byte| *byte == b'/').any(is_of_machine)
     }
 
     /// Applies all rules to a file.
     pub fn need<'a>(&self, file: &'a Path, usage: Use) -> Need<'a> {
-        let Some(directory) = file.parent().filter(|_| self.contains(file)) else {
+        let Some(directory) = file.parent().filter(|_| !is_temporary(file) && self.contains(file)) else {
             return Need::Nothing;
         };
         let outermost = |is_wanted: fn(&[u8]) -> bool| {
@@ -190,11 +198,15 @@ mod tests {
             ("/var/log/pbx/full", Use::Data, directory("/var/log/pbx")),
             ("/var/cache/pbx/a/b", Use::Read, directory("/var/cache/pbx")),
             ("/srv/faxes/1.tiff", Use::Written, Need::Data),
+            ("/srv/state/call_history", Use::Written, Need::Data),
             ("/home/pbx/.ssh/id_rsa", Use::Written, Need::Copy),
             ("/home/pbx/.config/tool", Use::Written, Need::Nothing),
             ("/home/pbx/.my.cnf", Use::Read, Need::Copy),
         ] {
             assert_eq!(scope.need(path.as_ref(), usage), expected, "{path}");
+        }
+        for place in ["/var/tmp/mysql", "/dev/shm/mysql"].map(Path::new) {
+            assert!(scope.contains(place) && scope.need(&place.join("table"), Use::Data) == Need::Nothing);
         }
         assert!(!scope.contains(&config.tls.key) && !scope.contains(&config.mount.path.join("a")));
     }

@@ -33,6 +33,13 @@ impl Account {
     }
 }
 
+/// Returns the users who have this group in addition to their own.
+pub fn members(group: u32) -> io::Result<Vec<String>> {
+    Ok(if_known(Group::from_gid(group.into()))?
+        .map(|found| found.mem)
+        .unwrap_or_default())
+}
+
 /// Some name services report an unknown account as an error.
 fn if_known<T>(lookup: nix::Result<Option<T>>) -> io::Result<Option<T>> {
     match lookup {

@@ -18,9 +18,11 @@ const SEPARATORS: [char; 16] = [
 /// These begin a line with `#`, and are no comments.
 const DIRECTIVES: [&str; 4] = ["#!", "#exec", "#include", "#tryinclude"];
 
-/// Returns true for a directory that holds settings by its name, such as /etc/pbx or /opt/pbx/conf.
+/// Returns true for a directory that holds settings or scripts by its name, such as /etc/pbx or /var/lib/pbx/agi-bin.
 pub fn has_settings(directory: &Path) -> bool {
-    directory.iter().any(|name| name == "etc" || name == "conf")
+    directory
+        .iter()
+        .any(|name| ["agi-bin", "conf", "etc", "scripts"].iter().any(|known| name == *known))
 }
 
 /// Returns the paths outside comments. A path may have spaces or be followed by arguments, so both readings are

@@ -23,6 +23,8 @@ const REPEAT_WAIT_MS: u64 = 20_000;
 /// The timeout for the replicator's next view. It is needed because a replicator that has stopped publishes no more
 /// views.
 const VIEW_WITHIN_MS: u64 = 2_000;
+/// An operator who forces a move away from an ailing node must not wait for that node.
+const FORCED_RECHECK_WITHIN: Duration = Duration::from_secs(3);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
 type Events = mpsc::Sender<Result<SwitchoverEvent, Status>>;
@@ -44,7 +46,12 @@ pub(crate) async fn run(recheck: Recheck, request: SwitchoverRequest, events: Ev
     if !request.force && !await_turn(local, &request.to, &events).await {
         return;
     }
-    recheck.run().await;
+    let limit = if request.force {
+        FORCED_RECHECK_WITHIN
+    } else {
+        Duration::MAX
+    };
+    let _ = tokio::time::timeout(limit, recheck.run()).await;
     for warning in recheck.warnings(&request.to) {
         report_step(&events, warning).await;
     }

@@ -29,6 +29,8 @@ const EVERY: Duration = Duration::from_secs(1);
 const FILES_EVERY: Duration = Duration::from_secs(3);
 /// A firewall with long block lists takes a while to read.
 const FIREWALL_EVERY_MS: u64 = 60_000;
+/// The UDP ports from here on come and go with the calls. The comparison covers their whole range instead.
+const FIRST_MEDIA_PORT: u32 = 10_000;
 
 /// The settings that the daemon reads itself.
 struct Files {
@@ -70,7 +72,7 @@ async fn read_files(local: &LocalNode, agent: &AgentLink, result: watch::Sender<
                 request,
                 firewall: match known_firewall {
                     Some((_, known)) => known,
-                    None => has_units.then(firewall::in_kernel).flatten(),
+                    None => has_units.then(|| firewall::in_kernel(config)).flatten(),
                 },
                 jobs: if has_units {
                     inventory.read(config)
@@ -100,18 +102,16 @@ async fn compare(local: &LocalNode, agent: &AgentLink, register: &Register, mut 
     let mut port_watch = PortWatch::default();
     // The last settings stay in effect while vip-agent restarts.
     let mut settings: Option<Settings> = None;
-    let mut pbx_ports = BTreeSet::new();
     let mut served = 0;
     loop {
         let request = files.borrow_and_update().as_ref().map_or(0, |files| files.request);
         // An active node builds on the records of the previous one, so it must have read them from its peers.
         let is_active = local.is_active() && register.is_confirmed_in(local.view().role.term());
         let mut ports = None;
+        let mut pbx_ports = BTreeSet::new();
         if let Some(report) = &agent.state().report {
             ports = healthy_ports(report).filter(|_| is_active);
-            if ports.is_some() {
-                pbx_ports = public_ports(report);
-            }
+            pbx_ports = public_ports(report);
             settings = serde_json::from_str(&report.server).ok().or(settings);
             settings.take_if(|_| !has_critical_unit(report));
         }
@@ -128,7 +128,7 @@ async fn compare(local: &LocalNode, agent: &AgentLink, register: &Register, mut 
                 server_watch.hurry();
             }
             settings.firewall.clone_from(&files.firewall);
-            settings.pbx_ports.clone_from(&pbx_ports);
+            settings.pbx_ports = pbx_ports;
             settings.jobs = Some(files.jobs.clone());
             settings.unused_ssh_files.clone_from(&files.unused_ssh_files);
             let value =
@@ -160,6 +160,7 @@ fn public_ports(report: &AgentReport) -> BTreeSet<Ports> {
     let is_public = |address: &str| address.parse().is_ok_and(|address: IpAddr| !address.is_loopback());
     let listeners = report.listeners.iter();
     let public = listeners.filter(|listener| listener.of_pbx && is_public(&listener.address));
+    let public = public.filter(|listener| !listener.udp || listener.port < FIRST_MEDIA_PORT);
     let ports = public.filter_map(|listener| Some((listener.udp, u16::try_from(listener.port).ok()?)));
     ports
         .map(|(is_udp, port)| Ports {

@@ -102,7 +102,7 @@ impl Software for SoftwareService {
     async fn list_used(&self, request: Request<ListUsedRequest>) -> Result<Response<UsedFiles>, Status> {
         admit(&self.local.live, &request)?;
         let used_files = &self.recheck.used_files;
-        used_files.add(request.into_inner().add).await?;
+        used_files.add(Vec::new(), request.into_inner().offered).await?;
         used_files.list().await.map(Response::new)
     }
 
@@ -116,7 +116,7 @@ impl Software for SoftwareService {
         admit(&self.local.live, &request)?;
         let RecheckRequest { add, replace, source } = request.into_inner();
         let used_files = &self.recheck.used_files;
-        used_files.add(add).await?;
+        used_files.add(add, Vec::new()).await?;
         let kept_in = match replace.is_empty() {
             true => String::new(),
             false => used_files

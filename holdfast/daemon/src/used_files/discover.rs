@@ -4,8 +4,10 @@
 //! needed yet. So the record also gets:
 //!
 //! 1. the paths that the units' `requires`, the replicated settings and the site's own recorded files name;
-//! 2. the site's files in a directory that the PBX has listed, and the programs in a named one;
-//! 3. the site's links in a recorded directory that lead to a recorded path;
+//! 2. the site's files in a directory that the PBX has listed, the programs in a named one, and the files that have the
+//!    same extension as a recorded one beside them, such as the other prompts. A file of settings in /etc counts only
+//!    once the PBX has worked with it;
+//! 3. the site's links that lead to a recorded path;
 //! 4. the sources of the generated files that nearly every program reads.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -14,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use holdfast_cluster::server::local_changes::ReplicatedSettings;
 use holdfast_config::Unit;
-use holdfast_config::used_files::{Need, Scope};
+use holdfast_config::used_files::{Need, Scope, is_temporary};
 use holdfast_proto::software::Sighting;
 use holdfast_proto::software::used_file::Purpose;
 use holdfast_storage::RealStore;
@@ -24,12 +26,15 @@ use holdfast_system::{links, mounts, named_paths, transient};
 
 use super::disk::{Disk, FILE_BYTES_MAX};
 use super::record::{Record, path_from};
+use super::site_links;
 use super::state::Compared as _;
 
 /// A directory with more entries holds data, so only the files that the PBX opens there are recorded.
 const LISTED_MAX: usize = 1000;
 /// The limit on the named paths that are examined in one search.
 const NAMED_MAX: usize = 20_000;
+/// Asterisk allows ten levels of includes.
+const DEPTH_MAX: usize = 12;
 
 /// The directories from which a program generates the list of libraries and that of certificate authorities.
 pub(super) const SOURCES: [(&str, &str); 2] = [
@@ -44,7 +49,17 @@ pub(super) struct Memory {
     /// The paths in each recorded text, by its digest.
     texts: HashMap<Vec<u8>, BTreeSet<PathBuf>>,
     /// The files that the PBX writes.
-    written: BTreeSet<PathBuf>,
+    pub(super) written: BTreeSet<PathBuf>,
+    /// The site's links, and how many of the site's other paths the record had when they were searched for.
+    links: Vec<PathBuf>,
+    links_searched_with: Option<usize>,
+}
+
+impl Memory {
+    /// Makes the next search look for the site's links again.
+    pub(super) fn forget_links(&mut self) {
+        self.links_searched_with = None;
+    }
 }
 
 pub(super) struct Search<'a> {
@@ -67,7 +82,7 @@ impl<'a> Search<'a> {
         let table = mounts::own().unwrap_or_default();
         let remote = table
             .into_iter()
-            .filter(|mount| !mount.is_local())
+            .filter(|mount| !mount.is_local() && !mount.kind.ends_with("tmpfs"))
             .map(|mount| mount.point);
         Self {
             opaque: remote.chain(scope.replicated.iter().cloned()).collect(),
@@ -99,7 +114,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Adds a path without links on the way, and the directories above it.
+    /// Adds a path, and the directories above it.
     fn add(&mut self, path: &Path, purpose: Purpose) {
         if let Some(known) = self.record.entries.get_mut(path) {
             known.purpose = purpose.max(known.purpose);
@@ -107,6 +122,14 @@ impl<'a> Search<'a> {
         }
         let is_hidden = self.opaque.iter().any(|above| path.starts_with(above));
         if is_hidden || self.record.is_full() || self.memory.written.contains(path) || !self.scope.contains(path) {
+            return;
+        }
+        // A directory on the way may have been moved, and replaced with a link.
+        if path
+            .parent()
+            .is_some_and(|directory| links::trace(directory, &self.opaque).len() > 1)
+        {
+            self.add_named(path);
             return;
         }
         // The next search tries a file again that cannot be read.
@@ -130,6 +153,7 @@ impl<'a> Search<'a> {
                 return false;
             };
             match self.scope.need(target, Use::Read) {
+                _ if found.is_dir() && is_temporary(target) => self.add(target, Purpose::Written),
                 _ if found.is_dir() => self.add(target, Purpose::Named),
                 Need::Copy => self.add(target, Purpose::Needed),
                 Need::Directory(directory) => self.add(directory, Purpose::Needed),
@@ -150,35 +174,62 @@ impl<'a> Search<'a> {
             .memory
             .settings
             .named_paths(store, units.iter().flat_map(|unit| &unit.binds));
+        named.extend(
+            self.record
+                .deleted
+                .iter()
+                .filter(|path| path.symlink_metadata().is_ok())
+                .cloned(),
+        );
         named.extend(units.iter().flat_map(|unit| unit.requires.iter().cloned()));
         self.complete(named);
     }
 
-    /// Applies the rules above, with the paths that are named outside the record.
+    /// Applies the rules above, with the paths that are named outside the record. Each new file may name others, and a
+    /// standby must not get a file of settings without those, so the rules are repeated until they add nothing.
     fn complete(&mut self, mut named: BTreeSet<PathBuf>) {
-        named.extend(self.named_in_record());
+        let mut examined = BTreeSet::new();
         let mut listings = BTreeMap::new();
-        for path in named.iter().take(NAMED_MAX) {
-            if !self.add_named(path) {
-                self.add_similar(path, &mut listings);
-            }
-        }
         for (source, _) in SOURCES {
             self.add_children(source.as_ref(), Purpose::Listed);
         }
-        let is_directory = |(_, entry): &(&PathBuf, &super::record::Entry)| entry.wanted.is_directory();
-        let directories = self.record.entries.iter().filter(is_directory);
-        for (directory, purpose) in Vec::from_iter(directories.map(|(path, entry)| (path.clone(), entry.purpose))) {
-            let is_of_packages = is_in_system(&directory) && self.disk.packages.owner(&directory).is_some();
-            if !is_of_packages && !transient::is_place(&directory) {
-                self.add_children(
-                    &directory,
-                    if is_shared(&directory) {
-                        Purpose::Needed
-                    } else {
-                        purpose
-                    },
-                );
+        for _ in 0..DEPTH_MAX {
+            let count_before = self.record.entries.len();
+            named.extend(self.named_in_record());
+            for path in std::mem::take(&mut named) {
+                if examined.len() < NAMED_MAX && examined.insert(path.clone()) && !self.add_named(&path) {
+                    self.add_similar(&path, &mut listings);
+                }
+            }
+            let is_of_site = |path: &Path| !is_shared(path) && !transient::is_place(path) && !path.starts_with("/etc");
+            let entries = self.record.entries.iter();
+            let directories = entries.filter(|(path, entry)| entry.wanted.is_directory() && is_of_site(path));
+            for (directory, purpose) in Vec::from_iter(directories.map(|(path, entry)| (path.clone(), entry.purpose))) {
+                self.add_children(&directory, purpose);
+            }
+            self.add_links();
+            if self.record.entries.len() == count_before {
+                break;
+            }
+        }
+    }
+
+    /// Applies rule 3. The disk is searched again only when the record has grown, or after `forget_links`.
+    fn add_links(&mut self) {
+        let of_site = self
+            .record
+            .entries
+            .values()
+            .filter(|entry| entry.wanted.package.is_empty());
+        let count = Some(of_site.filter(|entry| !entry.wanted.is_link()).count());
+        if self.memory.links_searched_with < count {
+            self.memory.links_searched_with = count;
+            self.memory.links =
+                site_links::below("/".as_ref(), self.record, &self.disk.packages, self.scope, &self.opaque);
+        }
+        for link in self.memory.links.clone() {
+            if !self.record.entries.contains_key(&link) && site_links::is_used(&link, self.record, &self.opaque) {
+                self.add_named(&link);
             }
         }
     }
@@ -213,7 +264,9 @@ impl<'a> Search<'a> {
             return;
         };
         let real = links::trace(directory, &self.opaque).pop().map(|step| step.entry);
-        if is_shared(directory) || !real.is_some_and(|real| !self.opaque.contains(&real) && self.scope.contains(&real))
+        if is_shared(directory)
+            || transient::is_place(directory)
+            || !real.is_some_and(|real| !self.opaque.contains(&real) && self.scope.contains(&real))
         {
             return;
         }
@@ -232,14 +285,20 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Applies rules 2 and 3 to one directory.
+    /// Applies rule 2 to one directory.
     fn add_children(&mut self, directory: &Path, purpose: Purpose) {
-        for child in listing(directory) {
+        let is_packaged = self.disk.packages.owner(directory).is_some();
+        if purpose == Purpose::Written || (is_packaged && (purpose == Purpose::Needed || is_in_system(directory))) {
+            return;
+        }
+        let (recorded, others): (Vec<_>, Vec<_>) =
+            (listing(directory).into_iter()).partition(|child| self.record.entries.contains_key(child));
+        let extensions: BTreeSet<_> = recorded.iter().filter_map(|child| child.extension()).collect();
+        for child in others {
             let is_hidden = child
                 .file_name()
                 .is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
             if is_hidden
-                || self.record.entries.contains_key(&child)
                 || self.opaque.contains(&child)
                 || self.disk.packages.owner(&child).is_some()
                 || self.scope.need(&child, Use::Read) != Need::Copy
@@ -247,18 +306,13 @@ impl<'a> Search<'a> {
                 continue;
             }
             let Ok(found) = child.symlink_metadata() else { continue };
-            let is_wanted = if found.is_symlink() {
-                // update-ca-certificates makes the links in that directory.
-                let target = links::trace(&child, &self.opaque).pop().map(|step| step.entry);
-                !directory.starts_with("/etc/ssl/certs")
-                    && target.is_some_and(|target| self.record.entries.contains_key(&target))
-            } else {
-                let is_program = found.mode() & 0o111 != 0;
-                found.is_file()
-                    && found.size() <= FILE_BYTES_MAX
-                    && (purpose == Purpose::Listed || (purpose == Purpose::Named && is_program))
-            };
-            if is_wanted {
+            let is_wanted = purpose == Purpose::Listed
+                || (purpose == Purpose::Named && found.is_file() && found.mode() & 0o111 != 0)
+                || (!is_packaged
+                    && child
+                        .extension()
+                        .is_some_and(|extension| extensions.contains(extension)));
+            if is_wanted && !found.is_dir() && found.size() <= FILE_BYTES_MAX {
                 self.add_named(&child);
             }
         }
@@ -275,10 +329,10 @@ mod tests {
     #[test]
     fn links_siblings_and_named_files_join_what_the_pbx_has_opened() {
         let top = tempfile::Builder::new().prefix("used").tempdir_in("/var/lib").unwrap();
-        let script = r#"cd "$0"; mkdir archive live music prompts spool bin
-            touch archive/key1 archive/key2 music/a music/b music/.hidden prompts/hello.wav prompts/other.wav spool/fax
+        let script = r#"cd "$0"; mkdir archive live music prompts spool bin far scratch
+            touch archive/key1 archive/key2 music/a music/b music/.hidden prompts/hello.wav prompts/other.wav prompts/notes.txt spool/fax
             touch bin/notes; install /dev/null bin/route; ln -s ../archive/key1 live/key; ln -s archive current
-            ln -s nowhere dangling
+            ln -s nowhere dangling; ln -s ../music/a far/link; echo "tmpdir=$0/scratch" >music/b
             printf 'key=%s/live/key\nPlayback(%s/prompts/hello)\nBIN=%s/bin\n' "$0" "$0" "$0" >site.conf"#;
         run(&["sh", "-ec", script, top.path().to_str().unwrap()]).unwrap();
         let sighting = |(name, is_written): (&str, bool)| Sighting {
@@ -295,14 +349,16 @@ mod tests {
         let (mut record, mut disk, mut memory, scope) = Default::default();
         let mut search = Search::new(&mut record, &mut disk, &mut memory, &scope);
         search.add_sightings(opened.map(sighting).into());
+        search.memory.links = site_links::below(top.path(), search.record, &search.disk.packages, search.scope, &[]);
+        search.memory.links_searched_with = Some(usize::MAX);
         search.complete(BTreeSet::new());
 
         let below = record
             .entries
             .keys()
             .filter_map(|path| path.strip_prefix(top.path()).ok()?.to_str());
-        let expected = " archive archive/key1 bin bin/route current live live/key music music/a music/b prompts \
-                        prompts/hello.wav site.conf spool";
+        let expected = " archive archive/key1 bin bin/route current far far/link live live/key music music/a music/b \
+                        prompts prompts/hello.wav prompts/other.wav scratch site.conf spool";
         assert_eq!(Vec::from_iter(below).join(" "), expected);
     }
 }

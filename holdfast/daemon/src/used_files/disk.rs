@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use holdfast_cluster::server::file_copy::ACL;
 use holdfast_proto::software::{AclEntry, FileState, UsedCopy};
-use holdfast_system::accounts::Account;
+use holdfast_system::accounts::{self, Account};
 use holdfast_system::directories::is_in_system;
 use holdfast_system::packages::Packages;
 use holdfast_system::safe_path::RootedPath;
@@ -43,6 +43,8 @@ pub(super) struct Disk {
     pub(super) packages: Packages,
     pub(super) identity: Identity,
     known: HashMap<PathBuf, (Stamp, FileState)>,
+    /// The stamps of the files of accounts that `known` depends on.
+    accounts: [Option<Stamp>; 2],
 }
 
 /// Returns `None` if nothing that counts has the path. A link of another user on the way gives `InvalidInput`.
@@ -145,7 +147,9 @@ impl Disk {
             self.packages = Packages::read(Path::new("/"));
             self.known.clear();
         }
-        self.known.retain(|path, _| is_needed(path));
+        let accounts = ["/etc/passwd", "/etc/group"].map(|file| Some(stamp(&std::fs::metadata(file).ok()?)));
+        let has_same_accounts = std::mem::replace(&mut self.accounts, accounts) == accounts;
+        self.known.retain(|path, _| has_same_accounts && is_needed(path));
     }
 
     /// Returns the state of a file, directory or link. It is read again only if its inode has changed.
@@ -190,6 +194,9 @@ impl Disk {
             is_as_packaged: is_packaged && !is_configuration,
             ..FileState::default()
         };
+        if found.mode() >> 3 & !found.mode() & 0o7 != 0 {
+            state.members = accounts::members(found.gid())?;
+        }
         let mut contents = Vec::new();
         if found.is_symlink() {
             contents = node.read_link()?;

@@ -10,6 +10,7 @@ mod install;
 mod record;
 mod replica;
 mod report;
+mod site_links;
 mod state;
 
 use std::collections::BTreeMap;
@@ -27,9 +28,10 @@ use holdfast_cluster::node::sync::blocking;
 use holdfast_cluster::server::file_copy::{Replaced, USED_MESSAGE_BYTES_MAX};
 use holdfast_config::Config;
 use holdfast_health::status::Key;
+use holdfast_health::status::serving::units_are_healthy;
 use holdfast_monitoring::Monitor;
 use holdfast_proto::software::software_client::SoftwareClient;
-use holdfast_proto::software::{FileState, ListUsedRequest, ReadUsedRequest, UsedCopy, UsedFiles as Listed};
+use holdfast_proto::software::{FileState, ListUsedRequest, ReadUsedRequest, UsedCopy, UsedFile, UsedFiles as Listed};
 use holdfast_system::clock::boottime_ms;
 use holdfast_system::escape;
 use parking_lot::Mutex;
@@ -47,11 +49,13 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 const ROUND_EVERY_MS: u64 = 5000;
 /// How often the active node searches the settings and the directories.
 const SEARCH_EVERY_MS: u64 = 30_000;
+/// How often it searches the disk for links, unless the PBX uses a new path.
+const LINKS_EVERY_MS: u64 = 300_000;
 /// A round ends its copies after this time, so that status shows that the others are missing.
 const COPIES_WITHIN_MS: u64 = 4000;
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
-/// This many paths fit into one request.
-const OFFERED_MAX: usize = 3000;
+/// This many entries fit into one request.
+const OFFERED_MAX: usize = 1000;
 /// A file that changes every minute must not push the other events out of the history.
 const EVENTS_PER_DAY_MAX: u32 = 10;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -64,6 +68,7 @@ struct Rounds {
     followed: u64,
     due_ms: u64,
     search_due_ms: u64,
+    links_due_ms: u64,
     /// How often each path has been changed on this day since the boot.
     events: BTreeMap<PathBuf, u32>,
     day: u64,
@@ -73,6 +78,7 @@ struct Rounds {
 #[derive(Clone, Copy, Default, PartialEq)]
 struct Signs {
     is_active: bool,
+    is_healthy: bool,
     sightings: Option<disk::Stamp>,
     /// The revision of the active peer's record, if there is such a peer.
     revision: Option<u64>,
@@ -160,8 +166,10 @@ impl UsedFiles {
         }
         let is_active = self.local.is_active();
         let peer = self.active_peer();
+        let is_healthy = self.agent.state().report.as_ref().is_some_and(units_are_healthy);
         let signs = Signs {
             is_active,
+            is_healthy,
             // The list is in memory, so this does not wait for a disk.
             sightings: sightings_stamp(&self.local.config),
             revision: peer
@@ -182,7 +190,7 @@ impl UsedFiles {
             return Ok(());
         }
         let is_cleared = rounds.signs.clear.is_some_and(|earlier| Some(earlier) < signs.clear);
-        let searches = is_active && (is_urgent || now_ms >= rounds.search_due_ms);
+        let searches = is_active && is_healthy && (is_urgent || now_ms >= rounds.search_due_ms);
         rounds.signs = signs;
         rounds.due_ms = now_ms + ROUND_EVERY_MS;
         if is_active {
@@ -190,6 +198,10 @@ impl UsedFiles {
         }
         if searches {
             rounds.search_due_ms = now_ms + SEARCH_EVERY_MS;
+        }
+        let looks_for_links = searches && (is_urgent || now_ms >= rounds.links_due_ms);
+        if looks_for_links {
+            rounds.links_due_ms = now_ms + LINKS_EVERY_MS;
         }
         if is_cleared {
             self.step(move |replica, _| replica.clear(is_active)).await?;
@@ -205,9 +217,14 @@ impl UsedFiles {
         }
         let store = self.local.handle.store().clone();
         let due = self.step(move |replica, config| {
-            replica.observe(is_active);
-            if is_active {
-                replica.discover(config, &store, searches);
+            // A changed file may name others, which a standby must get together with it.
+            let has_changed = replica.observe(is_active);
+            // A file on which a start has failed must not reach the standby, where the PBX may still work.
+            if is_active && is_healthy {
+                if looks_for_links {
+                    replica.forget_links();
+                }
+                replica.discover(config, &store, searches || has_changed);
             }
             replica.due_copies(is_urgent)
         });
@@ -218,7 +235,13 @@ impl UsedFiles {
     /// Stores the record, and publishes its revision and the problems.
     async fn conclude(self: &Arc<Self>, is_urgent: bool) -> Result<(), Status> {
         let is_active = self.local.is_active();
+        let accounts = match self.active_peer().and_then(|peer| self.peers.last_status(&peer)) {
+            Some(active) => active.accounts,
+            None => self.agent.state().accounts.clone(),
+        };
         let concluded = self.step(move |replica, config| {
+            let users = accounts.into_iter().filter(|account| !account.group);
+            replica.users.extend(users.map(|account| account.name));
             replica.generate();
             replica.save(config);
             (replica.revision, replica.problems(is_active, is_urgent))
@@ -229,22 +252,19 @@ impl UsedFiles {
         Ok(())
     }
 
-    /// Returns the active node's record, after offering it the paths that only this node knows.
+    /// Returns the active node's record, after offering it the entries that this node knows better.
     async fn fetch_record(self: &Arc<Self>, peer: &str) -> Result<Record> {
-        let list = async |add: Vec<Vec<u8>>| {
-            let request = |to| async { client(to).list_used(ListUsedRequest { add }).await };
+        let list = async |offered: Vec<UsedFile>| {
+            let request = |to| async { client(to).list_used(ListUsedRequest { offered }).await };
             anyhow::Ok(Record::from(
                 self.peers.client.call(peer, ANSWER_WITHIN, request).await?,
             ))
         };
         let active = list(Vec::new()).await?;
-        let compared = self.step(|replica, _| {
-            let unknown: Vec<Vec<u8>> = replica.record.unknown_to(&active).map(|path| bytes_of(path)).collect();
-            (active, unknown)
-        });
-        let (mut active, unknown) = compared.await?;
-        for paths in unknown.chunks(OFFERED_MAX) {
-            active = list(paths.to_vec()).await?;
+        let compared = self.step(|replica, _| (Listed::from(&replica.record.offer_to(&active)), active));
+        let (offer, mut active) = compared.await?;
+        for files in offer.files.chunks(OFFERED_MAX) {
+            active = list(files.to_vec()).await?;
         }
         Ok(active)
     }
@@ -333,20 +353,23 @@ impl UsedFiles {
         .await
     }
 
-    /// Records these paths, if this node is active and has them.
-    pub(crate) async fn add(self: &Arc<Self>, paths: Vec<Vec<u8>>) -> Result<(), Status> {
-        if paths.is_empty() || !self.local.is_active() {
+    /// Records these paths and a standby's entries, if this node is active.
+    pub(crate) async fn add(self: &Arc<Self>, paths: Vec<Vec<u8>>, files: Vec<UsedFile>) -> Result<(), Status> {
+        if (paths.is_empty() && files.is_empty()) || !self.local.is_active() {
             return Ok(());
         }
-        let is_added = self.step(|replica, config| {
-            let is_prepared = replica.prepare(config);
-            replica.add(paths.into_iter().map(path_from).filter(|_| is_prepared));
-            is_prepared
-        });
-        match is_added.await? {
-            true => Ok(()),
-            false => Err(Status::unavailable("a package update is running")),
-        }
+        self.step(|replica, config| {
+            if !replica.prepare(config) {
+                return Err(Status::unavailable("a package update is running"));
+            }
+            replica.add(paths.into_iter().map(path_from));
+            replica.take_offer(Record::from(Listed {
+                files,
+                ..Listed::default()
+            }));
+            Ok(())
+        })
+        .await?
     }
 
     pub(crate) async fn list(self: &Arc<Self>) -> Result<Listed, Status> {

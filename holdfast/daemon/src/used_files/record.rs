@@ -4,7 +4,8 @@
 //!
 //! 1. A change on the active node changes the wanted state, and an entry whose file disappears there ends. A difference
 //!    that a node had before it became active is no change, so it stays that node's difference.
-//! 2. A standby takes the active node's entries. It offers those that the active node lacks, which may have been away.
+//! 2. A standby takes the active node's entries. It first offers those that it knows better, because the active node
+//!    may have been away.
 //! 3. A missing path is copied, unless a package has it. That package must be installed, in any version.
 //! 4. A path is updated only while it is exactly what Holdfast last copied, here or to the active node. Such a copy is
 //!    also removed when the original has disappeared.
@@ -31,6 +32,8 @@ pub(super) struct Entry {
     pub(super) purpose: Purpose,
     pub(super) wanted: FileState,
     pub(super) own: Option<FileState>,
+    /// How often an active node has changed the wanted state.
+    changes: u64,
     copied: Vec<u8>,
     accepted: Vec<Vec<u8>>,
 }
@@ -49,7 +52,7 @@ pub(super) enum Verdict {
 pub(super) struct Record {
     /// A directory comes before its contents.
     pub(super) entries: BTreeMap<PathBuf, Entry>,
-    deleted: VecDeque<PathBuf>,
+    pub(super) deleted: VecDeque<PathBuf>,
     pub(super) created_files: u64,
     pub(super) created_bytes: u64,
 }
@@ -83,6 +86,17 @@ impl Entry {
         } else {
             Verdict::Differs
         }
+    }
+
+    /// Returns the users whom the wanted state admits by its group, and who are not in that group here.
+    pub(super) fn missing_members(&self) -> impl Iterator<Item = &String> {
+        // A path that everybody may use here needs no group.
+        let own = self
+            .own
+            .as_ref()
+            .filter(|own| own.group == self.wanted.group && own.mode >> 3 & !own.mode & 0o7 != 0);
+        let members = self.wanted.members.iter();
+        members.filter(move |user| own.is_some_and(|own| own.user != **user && !own.members.contains(user)))
     }
 
     fn is_copy(&self) -> bool {
@@ -154,20 +168,19 @@ impl Record {
         };
         let fingerprint = |state: &Option<FileState>| state.as_ref().map(FileState::fingerprint);
         let has_changed = entry.own != own && fingerprint(&entry.own) != fingerprint(&own);
+        let members = |state: &Option<FileState>| state.as_ref().map(|state| state.members.clone());
+        let keeps_members = members(&entry.own) == members(&own) && entry.missing_members().next().is_some();
         entry.own = own;
         if !is_active {
             return;
         }
         let verdict = entry.verdict(path, installed);
         match &entry.own {
-            Some(own) if has_changed || (verdict == Verdict::Equal && own.is_link() == entry.wanted.is_link()) => {
+            Some(_) if has_changed => self.adopt(path),
+            Some(own) if verdict == Verdict::Equal && own.is_link() == entry.wanted.is_link() && !keeps_members => {
                 entry.wanted.clone_from(own);
             }
-            None if has_changed => {
-                self.entries.remove(path);
-                self.deleted.push_back(path.to_owned());
-                self.deleted.drain(..self.deleted.len().saturating_sub(DELETED_MAX));
-            }
+            None if has_changed => self.end(path),
             None if verdict == Verdict::OtherVersion => drop(self.entries.remove(path)),
             _ => {}
         }
@@ -191,22 +204,60 @@ impl Record {
             && let Some(own) = &entry.own
         {
             entry.wanted.clone_from(own);
+            entry.changes += 1;
         }
+    }
+
+    fn end(&mut self, path: &Path) {
+        self.entries.remove(path);
+        self.deleted.push_back(path.to_owned());
+        self.deleted.drain(..self.deleted.len().saturating_sub(DELETED_MAX));
     }
 
     /// Accepts the present difference at this path. The active node ends an entry that it lacks instead.
     pub(super) fn accept(&mut self, path: &Path, is_active: bool) {
         match self.entries.get_mut(path) {
-            Some(entry) if entry.own.is_some() => entry.accept(entry.pair()),
-            Some(_) if is_active => drop(self.entries.remove(path)),
+            Some(entry) if entry.own.is_some() => {
+                entry.accept(entry.pair());
+                entry.wanted.members.retain(|_| !is_active);
+            }
+            Some(_) if is_active => self.end(path),
             _ => {}
         }
     }
 
-    /// Returns the paths to offer to the active node, by rule 2.
-    pub(super) fn unknown_to<'a>(&'a self, active: &'a Self) -> impl Iterator<Item = &'a PathBuf> {
-        let paths = self.entries.keys();
-        paths.filter(|path| !active.entries.contains_key(*path) && !active.deleted.contains(path))
+    fn is_news(&self, path: &Path, offered: &Entry) -> bool {
+        match self.entries.get(path) {
+            Some(known) => known.changes < offered.changes,
+            None => !self.deleted.iter().any(|deleted| deleted == path),
+        }
+    }
+
+    /// Returns the entries to offer to the active node, by rule 2.
+    pub(super) fn offer_to(&self, active: &Self) -> Self {
+        let mut offer = self.clone();
+        offer.entries.retain(|path, entry| active.is_news(path, entry));
+        offer
+    }
+
+    /// Takes an entry that a standby has offered. `own` is what this active node has at its path.
+    pub(super) fn take_offer(
+        &mut self,
+        path: &Path,
+        offered: Entry,
+        own: Option<FileState>,
+        installed: Option<&Package>,
+    ) {
+        let offered = Entry { own, ..offered };
+        if !self.is_news(path, &offered) || offered.verdict(path, installed) == Verdict::OtherVersion {
+            return;
+        }
+        if let Some(known) = self.entries.get_mut(path) {
+            known.wanted = offered.wanted;
+            known.changes = offered.changes;
+        } else if !self.is_full() {
+            self.entries.insert(path.to_owned(), offered);
+        }
     }
 
     /// Takes the active node's entries. Returns the copies that rule 4 removes, each before its directory.
@@ -235,6 +286,7 @@ impl From<&Record> for UsedFiles {
             purpose: entry.purpose.into(),
             wanted: Some(entry.wanted.clone()),
             own: entry.own.clone(),
+            changes: entry.changes,
             copied: entry.copied.clone(),
             accepted: entry.accepted.clone(),
         };
@@ -254,6 +306,7 @@ impl From<UsedFiles> for Record {
                 purpose: file.purpose(),
                 wanted: file.wanted?,
                 own: file.own,
+                changes: file.changes,
                 copied: file.copied,
                 accepted: file.accepted,
             };

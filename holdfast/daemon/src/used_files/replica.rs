@@ -35,6 +35,8 @@ pub(super) struct Replica {
     pub(super) record: Record,
     /// The hash of the record as it is stored.
     pub(super) revision: u64,
+    /// The users who own the PBX's data. The groups of other users, such as the administrators, may differ.
+    pub(super) users: BTreeSet<String>,
     disk: Disk,
     memory: Memory,
     scope: Scope,
@@ -117,16 +119,27 @@ impl Replica {
         true
     }
 
-    /// Examines every recorded path on this server.
-    pub(super) fn observe(&mut self, is_active: bool) {
+    /// Examines every recorded path on this server. Returns true if the record has changed, or a deleted path is back.
+    pub(super) fn observe(&mut self, is_active: bool) -> bool {
+        let before = self.record.entries.clone();
         let with_package = |(path, entry): (&PathBuf, &Entry)| (path.clone(), entry.wanted.package.clone());
         for (path, package) in Vec::from_iter(self.record.entries.iter().map(with_package)) {
             // A path that cannot be read keeps its last state.
-            if let Ok(own) = self.disk.state(&path) {
+            if let Ok(mut own) = self.disk.state(&path) {
+                // What lies behind a link is recorded under its real path.
+                let is_link = |above| {
+                    self.record
+                        .entries
+                        .get(above)
+                        .is_some_and(|entry| entry.wanted.is_link())
+                };
+                own.take_if(|_| is_active && path.ancestors().skip(1).any(is_link));
                 let installed = own.is_none().then(|| self.disk.packages.any_version_of(&package));
                 self.record.observe(&path, own, installed.flatten(), is_active);
             }
         }
+        let mut deleted = self.record.deleted.iter().filter(|_| is_active);
+        before != self.record.entries || deleted.any(|path| path.canonicalize().is_ok_and(|real| real == *path))
     }
 
     /// Adds what the PBX uses to the active node's record. Unless `is_thorough`, it does nothing until vip-agent's list
@@ -144,11 +157,28 @@ impl Replica {
         search.run(&config.units, store);
     }
 
+    pub(super) fn forget_links(&mut self) {
+        self.memory.forget_links();
+    }
+
     /// Adds paths that somebody else knows the PBX to have used.
     pub(super) fn add(&mut self, paths: impl Iterator<Item = PathBuf>) {
         let mut search = Search::new(&mut self.record, &mut self.disk, &mut self.memory, &self.scope);
         for path in paths.filter(|path| path.is_absolute()) {
             search.add_named(&path);
+        }
+    }
+
+    /// Takes the entries that a standby knows better.
+    pub(super) fn take_offer(&mut self, offer: Record) {
+        for (path, offered) in offer.entries {
+            if self.scope.contains(&path)
+                && !self.memory.written.contains(&path)
+                && let Ok(own) = self.disk.state(&path)
+            {
+                let installed = self.disk.packages.any_version_of(&offered.wanted.package);
+                self.record.take_offer(&path, offered, own, installed);
+            }
         }
     }
 
@@ -182,7 +212,15 @@ impl Replica {
     /// Returns true if a path must wait for its directory, or a link for its target. That one is reported instead.
     fn must_wait(&self, path: &Path, target: Option<&Path>) -> bool {
         let resolve = |target: &Path| links::trace(&path.with_file_name("").join(target), &self.scope.replicated).pop();
-        path.parent().is_some_and(|directory| self.lacks(directory))
+        let is_outdated_link = |above: &Path| {
+            let entry = self.record.entries.get(above);
+            entry.is_some_and(|entry| {
+                entry.own.as_ref().is_some_and(FileState::is_link) && self.verdict(above, entry) == Verdict::Copy
+            })
+        };
+        path.ancestors()
+            .skip(1)
+            .any(|above| self.lacks(above) || is_outdated_link(above))
             || target.and_then(resolve).is_some_and(|step| self.lacks(&step.entry))
     }
 
@@ -290,7 +328,14 @@ impl Replica {
 
     fn difference(&self, path: &Path, entry: &Entry) -> Option<Difference> {
         match self.verdict(path, entry) {
-            Verdict::Equal | Verdict::OtherVersion => None,
+            Verdict::Equal => {
+                let user = entry.missing_members().find(|user| self.users.contains(*user))?;
+                Some(Difference::LacksMember {
+                    user: user.clone(),
+                    group: entry.wanted.group.clone(),
+                })
+            }
+            Verdict::OtherVersion => None,
             Verdict::Differs => Some(Difference::Differs),
             Verdict::LacksPackage => {
                 // Several packages may share a directory, so a packaged path in it names the right one.

@@ -18,6 +18,10 @@ const OR_LOCAL: &str = "If each server needs its own, add the path to the unit's
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Difference {
     LacksPackage(String),
+    LacksMember {
+        user: String,
+        group: String,
+    },
     Differs,
     /// The text says why.
     NotCopied(String),
@@ -36,12 +40,14 @@ pub(super) fn problems<'a>(
     is_active: bool,
 ) -> Vec<Problem> {
     let mut packages = BTreeMap::new();
+    let mut memberships = BTreeMap::new();
     let mut differing = Vec::new();
     let mut not_copied = Vec::new();
     for (path, difference) in differences {
         let path = escape::path(path);
         match difference {
             Difference::LacksPackage(name) => drop(packages.entry(name.as_str()).or_insert(path)),
+            Difference::LacksMember { user, group } => drop(memberships.entry((user, group)).or_insert(path)),
             Difference::Differs => differing.push(path),
             Difference::NotCopied(why) => not_copied.push(format!("{path} ({why})")),
         }
@@ -68,6 +74,11 @@ pub(super) fn problems<'a>(
             format!("it lacks {}, which the PBX uses", list(examples.collect())),
             format!("Run `{}` there.", shell_line(&Vec::from_iter(command))),
         );
+    }
+    for ((user, group), path) in memberships {
+        let command = shell_line(&["usermod", "--append", "--groups", group, user]);
+        let what = format!("its user {user} is not in the group {group}, through which the PBX uses {path}");
+        raise(&format!("{user} in {group}"), what, format!("Run `{command}` there."));
     }
     if !differing.is_empty() {
         let (origin, advice) = match is_active {

@@ -223,22 +223,24 @@ pub fn fault(config: &Config) -> Result<Option<String>> {
 }
 
 /// Returns the rules that are in force, whichever tool has made them, or `None` if they cannot be read.
-pub fn in_kernel() -> Option<parity::Firewall> {
+pub fn in_kernel(config: &Config) -> Option<parity::Firewall> {
     if !is_in_servers_network() {
         return None;
     }
     let mut rules = parity::Firewall::default();
-    // `--terse` leaves out the elements of named sets, such as block lists.
-    let listings: [&[&str]; 3] = [
-        &["nft", "--stateless", "--terse", "list", "ruleset"],
-        &["iptables-save", "--table", "filter"],
-        &["ip6tables-save", "--table", "filter"],
-    ];
-    for listing in listings
-        .into_iter()
-        .filter(|listing| find_program(listing[0]).is_some())
-    {
-        rules.add(&output(listing).ok()?);
+    let is_ipv6 = config.cluster.nodes[config.this].address.is_ipv6();
+    let nodes = Vec::from_iter(config.cluster.nodes.iter().map(|node| node.address));
+    if find_program("nft").is_some() {
+        // `--terse` leaves out the elements of named sets, which may be long block lists.
+        let mut listed = output(&["nft", "--stateless", "--terse", "list", "ruleset"]).ok()?;
+        if listed.lines().any(|line| line.contains('@') && line.contains("accept")) {
+            listed = output(&["nft", "--stateless", "list", "ruleset"]).ok()?;
+        }
+        rules.add(&listed, &nodes);
+    }
+    let iptables = if is_ipv6 { "ip6tables-save" } else { "iptables-save" };
+    if find_program(iptables).is_some() {
+        rules.add(&output(&[iptables, "--table", "filter"]).ok()?, &nodes);
     }
     Some(rules)
 }

@@ -8,6 +8,7 @@ const STATUS: &str = r"holdfast status | tr -s '\n ' ' '";
 /// The PBX runs each script that appears in its data directory, as a call would.
 const SCRIPTED_PBX: &str = "
 [Service]
+EnvironmentFile=-/etc/default/pbx
 ExecStart=/bin/sh -c 'cd /var/lib/pbx; exec 3</opt/start/held; sh /opt/start/script; \
     while sleep 0.1; do [ ! -e call ] || { sh call; rm call; }; done'
 [Install]
@@ -16,10 +17,10 @@ WantedBy=multi-user.target
 const UNITS: &str = "[[unit]]\nname = 'pbx'\nsystemd = 'pbx.service'\nbinds = ['/var/lib/pbx']\n";
 
 const SITE: &str = r"
-mkdir -p /opt/start /opt/keys/1 /opt/music /srv/scratch /var/log/pbx
-echo held >/opt/start/held; echo one >/opt/keys/1/key; touch /opt/music/a /opt/music/b
+mkdir -p /opt/start /opt/keys/1 /opt/music /srv/scratch /var/log/pbx /var/tmp/pbx
+touch /etc/default/pbx; echo held >/opt/start/held; echo one >/opt/keys/1/key; touch /opt/music/a /opt/music/b
 chown nobody /opt/keys/1/key /srv/scratch; chmod 600 /opt/keys/1/key; ln -s 1 /opt/keys/live
-echo 'cat /opt/keys/live/key /etc/machine-id; ls /opt/music; echo started >>/var/log/pbx/full
+echo 'cd /var/tmp/pbx; cat /opt/keys/live/key /etc/machine-id; ls /opt/music; echo started >>/var/log/pbx/full
       rm $(mktemp -p /srv/scratch)' >/opt/start/script";
 
 /// Installs a package with one file.
@@ -60,12 +61,13 @@ fn a_standby_gets_what_the_pbx_uses_and_status_names_the_rest_before_a_move() {
     let [n1, n2, n3] = migrate(&machines);
     let copied = sh(
         n2,
-        "cat /opt/start/held /opt/keys/live/key; ls /opt/music /var/log/pbx; stat -c '%U %a' /opt/keys/1/key /srv/scratch",
+        "cat /etc/default/pbx /opt/start/held /opt/keys/live/key; ls /opt/music /var/log/pbx; stat -c '%U %a' /opt/keys/1/key /srv/scratch",
     );
     assert_eq!(
         copied,
         "held\none\n/opt/music:\na\nb\n\n/var/log/pbx:\nnobody 600\nnobody 755"
     );
+    sh(n2, "test -d /var/tmp/pbx");
     sh(n3, "test ! -e /opt/start");
     wait_output(n3, "holdfast events", "/opt/keys/1/key");
     wait_ok(n1);
@@ -110,6 +112,29 @@ fn a_standby_gets_what_the_pbx_uses_and_status_names_the_rest_before_a_move() {
     refused(n1, "holdfast drill --yes", "nothing was changed");
     wait_output(n1, STATUS, "apt-get install --reinstall codec");
     sh(n2, &format!("test ! -e /usr/share/codec; version=2\n{PACKAGE}"));
+    wait_ok(n1);
+
+    // A directory that is moved leaves a link, and a file that was away comes back.
+    sh(
+        n1,
+        "mv /opt/music /srv/music; ln -s /srv/music /opt/music; mv /opt/start/held /opt/away",
+    );
+    wait_output(
+        n2,
+        "readlink /opt/music && ls /opt/music/a && test ! -e /opt/start/held && echo done",
+        "done",
+    );
+    sh(n1, "mv /opt/away /opt/start/held");
+    wait_output(n2, "cat /opt/start/held", "held");
+
+    // The PBX's user reads a key through a group.
+    sh(
+        n1,
+        "chown nobody /var/lib/pbx; usermod -aG www-data nobody; install -g www-data -m 640 /dev/null /opt/api.key",
+    );
+    call(n1, "cat /opt/api.key");
+    wait_output(n1, STATUS, "usermod --append --groups www-data nobody");
+    sh(n2, "usermod --append --groups www-data nobody");
     wait_ok(n1);
 
     // What the PBX writes is data.

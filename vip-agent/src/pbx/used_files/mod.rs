@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_config::used_files::{Scope, sightings_file};
+use holdfast_config::used_files::{Scope, is_temporary, sightings_file};
 use holdfast_config::{Config, UnitControl};
 use holdfast_health::catalog::{Kind, Problem};
 use holdfast_health::status::words;
@@ -26,7 +26,7 @@ use tokio::task::spawn_blocking;
 
 use self::list::List;
 use self::opens::{Batch, Opens};
-use crate::pbx::units::{ClusterView, Member, UnitSet, units_cgroup};
+use crate::pbx::units::{ClusterView, Member, Systemd, UnitSet, units_cgroup};
 
 const EVERY: Duration = Duration::from_secs(1);
 const LOOK_EVERY_MS: u64 = 5000;
@@ -146,13 +146,14 @@ impl Recorder {
 
     fn is_disk(&self, mount: &Mount) -> bool {
         let has_disk = mount.source.starts_with("/dev/") || mount.kind == "zfs";
-        mount.point == Path::new("/") || (has_disk && mount.is_local() && self.scope.contains(&mount.point))
+        mount.point == Path::new("/")
+            || (has_disk && mount.is_local() && !is_temporary(&mount.point) && self.scope.contains(&mount.point))
     }
 
     /// Adds the new opens to the list. Returns `None` after a panic.
     async fn round(self: &Arc<Self>, mut recording: Recording) -> Option<Recording> {
         let batch = recording.opens.iter().flat_map(|opens| opens.take());
-        let batch: Batch = batch.collect();
+        let mut batch: Batch = batch.collect();
         // A new file is looked at first, because it must not be copied to the standbys if it is being written.
         let has_new = batch
             .iter()
@@ -162,6 +163,18 @@ impl Recorder {
             for (index, member) in self.members.iter().enumerate() {
                 let cgroups = member.runner.cgroups().await;
                 self.owners.lock()[index].cgroups = cgroups;
+                // systemd reads these for the service.
+                if let UnitControl::Systemd { unit: service } = &member.config.control
+                    && boottime_ms() >= recording.look_at_ms
+                {
+                    let files = Systemd::new(service).environment_files().await.into_iter();
+                    let groups = Arc::new(Cgroups::parse(service));
+                    batch.extend(
+                        files
+                            .filter(|file| file.is_absolute())
+                            .map(|file| ((groups.clone(), file), Use::Read)),
+                    );
+                }
             }
         }
         let this = self.clone();

@@ -3,7 +3,7 @@
 //! The kernel reports every open on a file system, with the id of the process. That process's cgroup says whether it
 //! belongs to a unit, but can be read only while it lives. A script's `cat` lives for a millisecond, so a thread with
 //! real-time priority reads each event at once. During a flood of other programs' events, as a backup causes, the thread
-//! reads them in batches instead, and may then miss a short-lived process.
+//! reads them in batches instead, but still wakes for each program that starts.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
@@ -17,6 +17,7 @@ use holdfast_system::clock::boottime_ms;
 use holdfast_system::mounts::{self, Mount};
 use holdfast_system::processes::{Cgroups, Process, Use};
 use holdfast_system::safe_path::path_of;
+use nix::errno::Errno;
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -24,17 +25,20 @@ use rustix::fs::{AtFlags, StatxFlags};
 
 use crate::realtime;
 
+/// Asterisk runs with the real-time priority 10, which its scripts inherit.
+const PRIORITY: i32 = 11;
 /// The limit on the paths between two calls of `take`.
 const BATCH_MAX: usize = 20_000;
 /// A program often renames the file that it has written. This many are kept open to learn their final names.
 const KEPT_OPEN_MAX: usize = 64;
-/// What is known about a process is forgotten after this time, because it may move to another cgroup.
+/// The cgroup of a process is read again after this time, because it may have moved.
 const REMEMBERED_MS: u64 = 1000;
-/// This many reads within `REMEMBERED_MS`, each without a new process or one of a unit, are a flood.
-const FLOOD_READS: u32 = 200;
-/// The thread does not pause for this long after such a process, because a script's next process follows at once.
-const ALERT_MS: u64 = 3;
-const FLOOD_PAUSE: Duration = Duration::from_millis(10);
+/// This many events of one other process within `REMEMBERED_MS` are a flood. A program's start causes fewer.
+const FLOOD_EVENTS: u32 = 500;
+const FLOOD_PAUSE: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 10_000_000,
+};
 /// The thread checks this often whether it is still needed.
 const IDLE: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
@@ -45,6 +49,8 @@ type Filter = Box<dyn Fn(&Cgroups) -> bool + Send + Sync>;
 /// Dropping this ends the notifications.
 pub(super) struct Opens {
     group: Fanotify,
+    /// This reports only the starts of programs, which end a pause.
+    starts: Fanotify,
     is_wanted: Filter,
     state: Mutex<State>,
 }
@@ -60,12 +66,15 @@ impl Opens {
     /// Begins to collect the opens of the processes whose cgroups are wanted, on the file systems given to `watch`.
     pub(super) fn start(is_wanted: Filter) -> io::Result<Arc<Self>> {
         // Without O_NONBLOCK, reading an event would wait for a program that has a lease on the file.
-        let group = Fanotify::init(
-            InitFlags::FAN_CLASS_NOTIF | InitFlags::FAN_CLOEXEC | InitFlags::FAN_NONBLOCK,
-            EventFFlags::O_RDONLY | EventFFlags::O_CLOEXEC | EventFFlags::O_NONBLOCK,
-        )?;
+        let group = || {
+            Fanotify::init(
+                InitFlags::FAN_CLASS_NOTIF | InitFlags::FAN_CLOEXEC | InitFlags::FAN_NONBLOCK,
+                EventFFlags::O_RDONLY | EventFFlags::O_CLOEXEC | EventFFlags::O_NONBLOCK,
+            )
+        };
         let opens = Arc::new(Self {
-            group,
+            group: group()?,
+            starts: group()?,
             is_wanted,
             state: Mutex::default(),
         });
@@ -82,7 +91,9 @@ impl Opens {
         }
         let events = MaskFlags::FAN_OPEN | MaskFlags::FAN_OPEN_EXEC | MaskFlags::FAN_CLOSE_WRITE | MaskFlags::FAN_ONDIR;
         let flags = MarkFlags::FAN_MARK_ADD | MarkFlags::FAN_MARK_FILESYSTEM;
-        self.group.mark(flags, events, rustix::fs::CWD, Some(&mount.point))?;
+        for (group, events) in [(&self.group, events), (&self.starts, MaskFlags::FAN_OPEN_EXEC)] {
+            group.mark(flags, events, rustix::fs::CWD, Some(&mount.point))?;
+        }
         self.state.lock().watched.push(mount.clone());
         Ok(())
     }
@@ -104,67 +115,77 @@ impl Opens {
 
 #[derive(Default)]
 struct Reader {
-    /// The cgroups of each recent process, or `None` if it is not wanted.
-    processes: HashMap<i32, Option<Arc<Cgroups>>>,
+    processes: HashMap<i32, Opener>,
     /// The mounts of recent containers, by id.
     container_mounts: HashMap<u64, Mount>,
     forget_at_ms: u64,
+    flood_until_ms: u64,
+}
+
+/// A process that has recently opened a file.
+#[derive(Default)]
+struct Opener {
+    /// This is `None` if the process is not wanted.
+    cgroups: Option<Arc<Cgroups>>,
+    events: u32,
 }
 
 impl Reader {
     fn run(mut self, opens: &Weak<Opens>) {
         // Without the priority, more short-lived processes are missed. The VIP's thread has logged the same failure.
-        let _ = realtime::ask_for_priority(1);
-        let mut useless_reads = 0;
-        let mut alert_until_ms = 0;
+        let _ = realtime::ask_for_priority(PRIORITY);
         while let Some(opens) = opens.upgrade() {
-            // A failed read has consumed an event whose file cannot be opened, or has found none.
-            let Ok(events) = opens.group.read_events() else {
-                if useless_reads >= FLOOD_READS && boottime_ms() > alert_until_ms {
-                    thread::park_timeout(FLOOD_PAUSE);
-                }
-                let _ = poll(&mut [PollFd::new(&opens.group.as_fd(), PollFlags::IN)], Some(&IDLE));
-                continue;
-            };
-            if boottime_ms() >= self.forget_at_ms {
-                self.processes.clear();
+            let read = opens.group.read_events();
+            let now_ms = boottime_ms();
+            if now_ms >= self.forget_at_ms {
+                // A process may end before its next event is read, so its cgroup stays known for another period.
+                self.processes
+                    .retain(|_, opener| std::mem::take(&mut opener.events) > 0);
                 self.container_mounts.clear();
-                self.forget_at_ms = boottime_ms() + REMEMBERED_MS;
-                useless_reads = 0;
+                self.forget_at_ms = now_ms + REMEMBERED_MS;
             }
-            match events.iter().filter(|event| self.hear(&opens, event)).count() {
-                0 => useless_reads += 1,
-                _ => alert_until_ms = boottime_ms() + ALERT_MS,
+            match read {
+                Ok(events) => events.iter().for_each(|event| self.hear(&opens, event, now_ms)),
+                // A program may have started since the read.
+                Err(Errno::EAGAIN) if opens.starts.read_events().is_ok() => {}
+                Err(Errno::EAGAIN) => {
+                    let (group, time) = match now_ms < self.flood_until_ms {
+                        true => (&opens.starts, FLOOD_PAUSE),
+                        false => (&opens.group, IDLE),
+                    };
+                    let _ = poll(&mut [PollFd::new(&group.as_fd(), PollFlags::IN)], Some(&time));
+                }
+                // The kernel has dropped an event whose file it cannot open. A lasting error must not occupy a core.
+                Err(_) => thread::park_timeout(Duration::from_millis(1)),
             }
         }
     }
 
-    /// Returns true if the event's process is new or wanted.
-    fn hear(&mut self, opens: &Opens, event: &FanotifyEvent) -> bool {
-        // The id is 0 for a process outside this container.
-        let Some(file) = event.fd().filter(|_| event.pid() != 0) else {
-            return false;
-        };
-        // A process joins its unit's cgroup between fork and exec.
-        let is_new = event.mask().contains(MaskFlags::FAN_OPEN_EXEC) || !self.processes.contains_key(&event.pid());
-        if is_new {
+    fn hear(&mut self, opens: &Opens, event: &FanotifyEvent, now_ms: u64) {
+        let Some(file) = event.fd() else { return };
+        let opener = self.processes.entry(event.pid()).or_default();
+        opener.events += 1;
+        // A process joins its unit's cgroup between fork and exec. The id is 0 for any process outside this container.
+        if (opener.events == 1 || event.mask().contains(MaskFlags::FAN_OPEN_EXEC)) && event.pid() != 0 {
             let text = Process::with_id(event.pid()).text("cgroup");
-            let known = self.processes.entry(event.pid()).or_default();
             if !text.is_empty() {
-                *known = Some(Cgroups::parse(&text)).filter(&opens.is_wanted).map(Arc::new);
+                opener.cgroups = Some(Cgroups::parse(&text)).filter(&opens.is_wanted).map(Arc::new);
             }
         }
-        let Some(cgroups) = self.processes[&event.pid()].clone() else {
-            return is_new;
+        let Some(cgroups) = opener.cgroups.clone() else {
+            if opener.events >= FLOOD_EVENTS {
+                self.flood_until_ms = now_ms + REMEMBERED_MS;
+            }
+            return;
         };
         let Ok(mut path) = fs::read_link(path_of(&file)) else {
-            return true;
+            return;
         };
         let is_container = cgroups.container().is_some();
         if is_container {
             match self.on_host(opens, event.pid(), file, &path) {
                 Some(on_host) => path = on_host,
-                None => return true,
+                None => return,
             }
         }
         let is_written = event.mask().contains(MaskFlags::FAN_CLOSE_WRITE);
@@ -178,7 +199,6 @@ impl Reader {
             let known = state.batch.entry((cgroups, path)).or_insert(usage);
             *known = usage.max(*known);
         }
-        true
     }
 
     /// Returns the server's path of a file that a container has opened in a volume.
@@ -214,9 +234,12 @@ mod tests {
         opens
             .watch(mounts::containing(top.path(), &mounts::own().unwrap()).unwrap())
             .unwrap();
-        let script = r#"touch read foreign; mkdir "$1"
+        // The short-lived process follows a flood.
+        let script = r#"touch read foreign brief; mkdir "$1"
             sh -c 'echo $$ >"$1/cgroup.procs"; exec sh -c ": <read; echo >new; mv new written; sleep 1"' sh "$1"
-            rmdir "$1""#;
+            for file in $(seq 1000); do : >flood$file; done
+            sh -c 'echo $$ >"$1/cgroup.procs"; exec cat brief' sh "$1"
+            sleep 1; rmdir "$1""#;
         let words = ["sh", "-ec", script, "sh", cgroup.to_str().unwrap()];
         let mut shell = Program::from_words(&words, Limit::Total(Duration::from_secs(60)));
         shell.current_dir(top.path()).output().unwrap();
@@ -227,7 +250,7 @@ mod tests {
             .map(|((_, path), usage)| (path, usage))
             .collect();
         let usage = |name: &str| found.get(&top.path().join(name)).copied();
-        let expected = [Some(Use::Read), Some(Use::Written), None];
-        assert_eq!(["read", "written", "foreign"].map(usage), expected);
+        let expected = [Some(Use::Read), Some(Use::Written), None, Some(Use::Read)];
+        assert_eq!(["read", "written", "foreign", "brief"].map(usage), expected);
     }
 }

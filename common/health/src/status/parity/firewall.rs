@@ -4,8 +4,9 @@
 //! tool has made them. It does not follow the order of the rules or their chains. A port counts as closed if a rule
 //! refuses it to everybody, or if the firewall refuses by default and no rule opens it to the same sources.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
@@ -51,81 +52,173 @@ pub struct Firewall {
     refused: BTreeSet<Ports>,
 }
 
-/// Returns the values of an option: one word, a list with commas, or a set in braces.
-fn values<'a>(words: &[&'a str], options: &[&str]) -> Vec<&'a str> {
-    let position = words.iter().position(|word| options.contains(word));
-    let rest = position.map_or(&[][..], |at| &words[at + 1..]);
-    let count = match rest.first() {
-        Some(&"{") => rest.iter().position(|word| *word == "}").unwrap_or(0),
-        _ => rest.len().min(1),
-    };
-    let all = rest[..count].iter().flat_map(|word| word.split(','));
-    all.filter(|value| !["", "{"].contains(value)).collect()
+/// The words of a rule that has no condition besides its protocol, ports, sources and interface.
+const PLAIN_WORDS: &str = "-A -i -j -m -p -s --dport --dports --reject-with accept counter dport drop iif iifname ip ip6 \
+                           l4proto meta multiport reject saddr tcp th udp";
+
+/// The elements of nftables' named sets.
+type Sets<'a> = BTreeMap<&'a str, Vec<&'a str>>;
+
+fn sets_in(rules: &str) -> Sets<'_> {
+    let mut sets = Sets::new();
+    for definition in rules.split("\tset ").skip(1) {
+        let (head, _) = definition.split_once('}').unwrap_or_default();
+        let (_, elements) = head.split_once("elements = {").unwrap_or_default();
+        let name = head.split(' ').next().unwrap_or_default();
+        sets.insert(
+            name,
+            elements
+                .split(',')
+                .filter_map(|element| element.split_whitespace().next())
+                .collect(),
+        );
+    }
+    sets
 }
 
-fn ports_of(words: &[&str]) -> Vec<Ports> {
-    let mut found = Vec::new();
-    for range in values(words, &["dport", "--dport", "--dports"]) {
-        let (first, last) = range.split_once(['-', ':']).unwrap_or((range, range));
-        for (protocol, is_udp) in [("tcp", false), ("udp", true)] {
-            if let (Ok(first), Ok(last)) = (first.parse(), last.parse())
-                && words.iter().any(|word| word.trim_end_matches(',') == protocol)
-            {
-                found.push(Ports { is_udp, first, last });
+/// One rule, without its comment and what it logs.
+struct Rule<'a> {
+    words: Vec<&'a str>,
+    sets: &'a Sets<'a>,
+}
+
+impl<'a> Rule<'a> {
+    fn has(&self, wanted: &[&str]) -> bool {
+        self.words
+            .iter()
+            .any(|word| wanted.contains(&word.trim_end_matches(',')))
+    }
+
+    /// Returns the values of an option: one word, a list with commas, a set in braces or a named set.
+    fn values(&self, options: &[&str]) -> Vec<&'a str> {
+        let position = self.words.iter().position(|word| options.contains(word));
+        let rest = position.map_or(&[][..], |at| &self.words[at + 1..]);
+        if let Some(elements) = rest.first().and_then(|word| self.sets.get(word.strip_prefix('@')?)) {
+            return elements.clone();
+        }
+        let count = match rest.first() {
+            Some(&"{") => rest.iter().position(|word| *word == "}").unwrap_or(0),
+            _ => rest.len().min(1),
+        };
+        let all = rest[..count].iter().flat_map(|word| word.split(','));
+        all.filter(|value| !["", "{"].contains(value)).collect()
+    }
+
+    fn is_plain(&self) -> bool {
+        let mut previous = "";
+        self.words.iter().all(|word| {
+            let is_value = ["-A", "-i", "-j", "-s", "--reject-with", "iif", "iifname", "saddr"].contains(&previous)
+                || word.starts_with(|first: char| first.is_ascii_digit() || "{}@".contains(first));
+            previous = word;
+            is_value || PLAIN_WORDS.split(' ').any(|plain| plain == word.trim_end_matches(','))
+        })
+    }
+
+    /// A plain rule without ports applies to all of them.
+    fn ports(&self) -> Vec<Ports> {
+        let options = ["dport", "--dport", "--dports"];
+        let ranges = if self.is_plain() && !self.has(&options) {
+            vec!["0-65535"]
+        } else {
+            self.values(&options)
+        };
+        let mut found = Vec::new();
+        for range in ranges {
+            let (first, last) = range.split_once(['-', ':']).unwrap_or((range, range));
+            for (protocol, is_udp) in [("tcp", false), ("udp", true)] {
+                if let (Ok(first), Ok(last)) = (first.parse(), last.parse())
+                    && (self.has(&[protocol]) || !self.has(&["tcp", "udp"]))
+                {
+                    found.push(Ports { is_udp, first, last });
+                }
             }
         }
+        found
     }
-    found
+}
+
+/// Returns true if a rule for the source `outer` admits every address of `inner`. An empty source stands for all.
+fn includes(outer: &str, inner: &str) -> bool {
+    let network = |text: &str| {
+        let (address, prefix) = text.split_once('/').unwrap_or((text, "32"));
+        Some((address.parse::<Ipv4Addr>().ok()?.to_bits(), prefix.parse::<u32>().ok()?))
+    };
+    let is_within = |((outer, shorter), (inner, longer)): ((u32, u32), (u32, u32))| {
+        shorter <= longer && (outer ^ inner).leading_zeros() >= shorter
+    };
+    outer.is_empty() || outer == inner || network(outer).zip(network(inner)).is_some_and(is_within)
 }
 
 impl Firewall {
-    /// Adds the output of `nft --stateless list ruleset` or of `iptables-save`.
-    pub fn add(&mut self, rules: &str) {
-        let mut is_input = false;
+    /// Adds the output of `nft --stateless list ruleset` or of `iptables-save`. The rules for the addresses of the
+    /// `nodes` are left out, because each server has others.
+    pub fn add(&mut self, rules: &str, nodes: &[IpAddr]) {
+        let sets = sets_in(rules);
+        let mut chain = String::new();
         for line in rules.lines() {
-            let words: Vec<&str> = line.split_whitespace().collect();
+            // A quoted text is a comment, the prefix of a log line, or the name of an interface.
+            let unquoted = line
+                .split('"')
+                .enumerate()
+                .map(|(at, part)| if at % 2 == 0 || part == "lo" { part } else { "0" });
+            let mut words: Vec<&str> = unquoted.flat_map(str::split_whitespace).collect();
+            words.retain(|word| !["comment", "--comment", "log", "prefix"].contains(word));
+            // The text after `reject` says how the packet is refused.
+            words.truncate(
+                words
+                    .iter()
+                    .position(|word| *word == "reject")
+                    .map_or(words.len(), |at| at + 1),
+            );
             match words[..] {
-                ["chain", name, ..] => is_input = name.ends_with("INPUT"),
-                ["type", "filter", "hook", "input", ..] => {
-                    is_input = true;
-                    self.refuses_by_default |= words.contains(&"drop;");
+                ["chain" | "-A", name, ..] | ["type", _, "hook", name, ..] => chain = name.to_lowercase(),
+                [":INPUT", "DROP", ..] => self.refuses_by_default = true,
+                _ => {}
+            }
+            let rule = Rule { words, sets: &sets };
+            let is_other_chain = ["output", "forward", "fwd", "routing"]
+                .iter()
+                .any(|name| chain.contains(name));
+            if is_other_chain || rule.has(&["!", "!=", "lo"]) {
+                continue;
+            }
+            let is_input = ["input", "filter_input"].contains(&chain.as_str());
+            if rule.has(&["accept", "ACCEPT"]) {
+                self.add_opening(&rule, is_input, nodes);
+            } else if rule.has(&["drop;"]) {
+                self.refuses_by_default |= is_input;
+            } else if rule.has(&["drop", "reject", "DROP", "REJECT"]) && rule.is_plain() && !rule.has(&["saddr", "-s"])
+            {
+                if rule.has(&["dport", "--dport", "--dports"]) {
+                    let room = OPENINGS_MAX - self.refused.len();
+                    self.refused.extend(rule.ports().into_iter().take(room));
+                } else {
+                    self.refuses_by_default |= is_input;
                 }
-                [":INPUT", "DROP", ..] | ["-A", "INPUT", "-j", "DROP" | "REJECT", ..] => self.refuses_by_default = true,
-                ["drop" | "reject", ..] | ["counter", "drop" | "reject", ..] => self.refuses_by_default |= is_input,
-                _ => self.add_rule(&words),
             }
         }
     }
 
-    fn add_rule(&mut self, words: &[&str]) {
-        let has = |wanted: &[&str]| words.iter().any(|word| wanted.contains(word));
-        let mut sources = values(words, &["saddr", "-s"]);
-        if has(&["!", "!="]) {
-            return;
+    fn add_opening(&mut self, rule: &Rule<'_>, is_input: bool, nodes: &[IpAddr]) {
+        let mut sources = rule.values(&["saddr", "-s"]);
+        if !rule.has(&["saddr", "-s"]) {
+            // Only the packets that another rule has chosen reach a chain that accepts everything.
+            if !is_input && !rule.has(&["dport", "--dport", "--dports"]) {
+                return;
+            }
+            sources.push("");
         }
-        if has(&["accept", "ACCEPT"]) {
-            if sources.is_empty() {
-                sources.push("");
-            }
-            for ports in ports_of(words) {
-                let room = OPENINGS_MAX - self.open.len();
-                let sources = sources.iter().take(room).map(|source| source.trim_end_matches("/32"));
-                self.open.extend(sources.map(|source| (ports, source.to_owned())));
-            }
-        } else if has(&["drop", "reject", "DROP", "REJECT"]) {
-            // Any further condition, such as a source, a rate or a text, spares most phones.
-            let is_plain = |word: &&str| {
-                word.starts_with(|first: char| {
-                    first.is_ascii_digit() || first.is_ascii_uppercase() || "{}".contains(first)
-                }) || word.starts_with("icmp")
-                    || "-A -j -m -p --dport --dports --reject-with counter dport drop multiport reject tcp udp"
-                        .split(' ')
-                        .any(|plain| plain == *word)
-            };
-            if words.iter().all(is_plain) {
-                let room = OPENINGS_MAX - self.refused.len();
-                self.refused.extend(ports_of(words).into_iter().take(room));
-            }
+        let sources = sources
+            .iter()
+            .map(|source| source.trim_end_matches("/32").trim_end_matches("/128"));
+        for source in sources.filter(|source| !source.parse().is_ok_and(|address| nodes.contains(&address))) {
+            let room = OPENINGS_MAX - self.open.len();
+            self.open.extend(
+                rule.ports()
+                    .into_iter()
+                    .take(room)
+                    .map(|ports| (ports, source.to_owned())),
+            );
         }
     }
 
@@ -144,12 +237,15 @@ impl Server<'_> {
     pub(super) fn closed_ports(self, reference: Server<'_>) -> Option<Difference> {
         let own = self.settings.firewall.as_ref()?;
         let theirs = reference.settings.firewall.as_ref()?;
-        let is_media = |ports: &Ports| ports.is_udp && ports.last.saturating_sub(ports.first) >= MEDIA_PORTS_MIN;
+        let is_media = |ports: &Ports| {
+            ports.is_udp && ports.first > 0 && ports.last.saturating_sub(ports.first) >= MEDIA_PORTS_MIN
+        };
         let mut needed = reference.settings.pbx_ports.clone();
         needed.extend(theirs.open.iter().map(|(ports, _)| *ports).filter(is_media));
         needed.retain(|ports| {
             let admitted = own.sources(*ports);
-            !admitted.contains("") && !theirs.sources(*ports).is_subset(&admitted)
+            let is_admitted = |source: &&str| admitted.iter().any(|outer| includes(outer, source));
+            !theirs.sources(*ports).iter().all(is_admitted)
         });
         let ports = words::list(&Vec::from_iter(needed.iter().map(Ports::to_string)));
         (!needed.is_empty()).then(|| Difference {
@@ -173,12 +269,13 @@ mod tests {
         }
         chain filter_IN_public_allow {
             tcp dport 22 accept\n";
+    const BOTH: &str = "TCP port 5060 and UDP port 5060";
     const IPTABLES: &str = "*filter\n:INPUT DROP [0:0]\n";
 
     fn closed(own: &str, theirs: &str) -> String {
         let [own, theirs] = [own, theirs].map(|rules| {
             let mut firewall = Firewall::default();
-            firewall.add(rules);
+            firewall.add(rules, &[[10, 0, 0, 1].into()]);
             let sip = |is_udp| Ports {
                 is_udp,
                 first: 5060,
@@ -206,7 +303,7 @@ mod tests {
             ("", &*both, ""),
             (&both, "", ""),
             (NFT, NFT, ""),
-            (NFT, "", "TCP port 5060 and UDP port 5060"),
+            (NFT, "", BOTH),
             (&nft("udp dport 5060 accept"), &both, "TCP port 5060"),
             (
                 &nft("ip saddr { 192.0.2.1, 192.0.2.2 } udp dport 5060 accept"),
@@ -228,6 +325,38 @@ mod tests {
                 "",
             ),
             ("chain f2b {\ndrop\n}", "", ""),
+            (NFT, &nft("ip saddr 10.0.0.0/24 accept comment \"our LAN\""), BOTH),
+            (
+                NFT,
+                &nft("ip saddr 10.0.0.1 accept\nip saddr 10.0.0.0/24 icmp type echo-request accept"),
+                "",
+            ),
+            (
+                NFT,
+                &format!("{NFT}udp dport @sip accept\n\tset sip {{\nelements = {{ 80,\n 5060 }}\n}}"),
+                "UDP port 5060",
+            ),
+            (
+                "type filter hook input priority 0; policy accept;\nlog prefix \"x \" drop",
+                "",
+                BOTH,
+            ),
+            (
+                &iptables("-A INPUT -i lo -j ACCEPT\n-A OUTPUT -p udp --dport 5060 -j ACCEPT"),
+                "",
+                BOTH,
+            ),
+            (
+                &iptables("-A INPUT -m conntrack --ctstate ESTABLISHED -j ACCEPT"),
+                "",
+                BOTH,
+            ),
+            (
+                "type filter hook input priority 0; policy drop;\niifname \"eth0\" accept",
+                "",
+                "",
+            ),
+            (&nft("ip saddr 192.0.2.0/24 udp dport 5060 accept"), &of_trunk, ""),
         ] {
             assert_eq!(closed(own, theirs), expected, "{own} against {theirs}");
         }

@@ -53,13 +53,14 @@ impl ServerWatch {
         orders: &Orders,
         servers: &[String],
         node: &str,
-        settings: Settings,
+        mut settings: Settings,
         is_serving: bool,
     ) -> String {
-        let mut own = Published {
-            settings,
-            ..Key::Server(node).parsed(orders).unwrap_or_default()
-        };
+        let earlier: Published = Key::Server(node).parsed(orders).unwrap_or_default();
+        if !is_serving || settings.pbx_ports.is_empty() {
+            settings.pbx_ports.clone_from(&earlier.settings.pbx_ports);
+        }
+        let mut own = Published { settings, ..earlier };
         let peers: BTreeMap<&str, Published> = servers
             .iter()
             .filter(|name| *name != node)

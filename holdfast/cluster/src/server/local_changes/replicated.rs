@@ -13,6 +13,9 @@ use holdfast_system::{named_paths, transient};
 
 use super::{CHUNK_BYTES, LISTED_MAX};
 
+/// This many entries of a bind are searched for a directory of settings.
+const TOP_ENTRIES_MAX: usize = 100;
+
 /// Returns the inode of the replicated file for a path of this server. A bind's replicated directory has the same path
 /// below the mount as the local one has below `/`, so the path is looked up from the store's root.
 fn find(store: &RealStore, path: &Path) -> io::Result<Option<Ino>> {
@@ -71,15 +74,30 @@ impl ReplicatedDigests {
 pub struct ReplicatedSettings(BTreeMap<Ino, (Time, BTreeSet<PathBuf>)>);
 
 impl ReplicatedSettings {
-    /// Returns the paths that the files and links name in those of the `binds` that hold settings. What cannot be read
+    /// Returns the paths that the files and links name in those of the `binds`, or of their directories, that hold
+    /// settings. What cannot be read
     /// is left out, because it may just have been deleted, and the scrub reports any other cause.
     pub fn named_paths<'a>(
         &mut self,
         store: &RealStore,
         binds: impl Iterator<Item = &'a PathBuf>,
     ) -> BTreeSet<PathBuf> {
-        let settings = binds.filter(|bind| named_paths::has_settings(bind));
-        let mut pending: Vec<Ino> = settings.filter_map(|bind| find(store, bind).ok()?).collect();
+        let mut pending = Vec::new();
+        for bind in binds {
+            let Ok(Some(top)) = find(store, bind) else { continue };
+            if named_paths::has_settings(bind) {
+                pending.push(top);
+                continue;
+            }
+            let children = store.readdir(top, 0, TOP_ENTRIES_MAX).unwrap_or_default();
+            let has_settings = |name: &[u8]| named_paths::has_settings(OsStr::from_bytes(name).as_ref());
+            pending.extend(
+                children
+                    .iter()
+                    .filter(|(_, child)| has_settings(&child.name))
+                    .map(|(_, child)| child.ino),
+            );
+        }
         let mut earlier = std::mem::take(&mut self.0);
         let mut room = named_paths::FILES_MAX;
         let mut named = BTreeSet::new();

@@ -41,7 +41,7 @@ impl Site {
         }
     }
 
-    /// The PBX opens a path, or a standby offers it.
+    /// The PBX opens a path.
     fn open(&mut self, path: &Path) {
         let Node { disk, record } = &mut self.nodes[self.active];
         if let Some(state) = disk.get(path) {
@@ -51,8 +51,11 @@ impl Site {
 
     fn round(&mut self, node: usize) {
         if node != self.active {
-            let offered = self.nodes[node].record.unknown_to(&self.nodes[self.active].record);
-            Vec::from_iter(offered.cloned()).iter().for_each(|path| self.open(path));
+            let offer = self.nodes[node].record.offer_to(&self.nodes[self.active].record);
+            let Node { disk, record } = &mut self.nodes[self.active];
+            for (path, offered) in offer.entries {
+                record.take_offer(&path, offered, disk.get(&path).cloned(), None);
+            }
             let sent = UsedFiles::from(&self.nodes[self.active].record);
             let Node { disk, record } = &mut self.nodes[node];
             for (path, copy) in record.follow(sent.into()) {
@@ -176,6 +179,21 @@ fn a_difference_stays_with_its_node_through_a_failover_and_an_acceptance_outlast
     site.edit(1, "/a", Some(3));
     site.settle();
     assert_eq!(site.verdicts("/a")[1], differs);
+}
+
+#[test]
+fn a_node_that_was_away_and_then_took_over_gets_the_changes_when_the_other_returns() {
+    let mut site = Site::default();
+    site.edit(0, "/a", Some(1));
+    site.open("/a".as_ref());
+    site.settle();
+    site.edit(0, "/a", Some(2));
+    site.edit(0, "/b", Some(3));
+    site.open("/b".as_ref());
+    site.round(0);
+    site.active = 1;
+    site.settle();
+    assert!(site.has("/a", [Some(2); 3]) && site.has("/b", [Some(3); 3]));
 }
 
 #[test]

@@ -445,6 +445,13 @@ impl Systemd {
         Some(OpenFiles::new(soft.try_into().ok()?, hard.try_into().ok()?))
     }
 
+    /// Returns the files in the service's `EnvironmentFile=`, or none if systemd does not answer.
+    pub(crate) async fn environment_files(&self) -> Vec<std::path::PathBuf> {
+        let value = self.property("Service", "EnvironmentFiles").await.ok();
+        let files: Vec<(String, bool)> = value.and_then(|value| value.try_into().ok()).unwrap_or_default();
+        files.into_iter().map(|(path, _is_optional)| path.into()).collect()
+    }
+
     /// Returns true if systemd has refused the unit's files. A service that is running goes on, but cannot start again.
     /// The last answer counts while systemd does not answer, and there is an error if it never has.
     pub(super) async fn is_rejected(&self) -> Result<bool> {
