@@ -8,6 +8,7 @@ const UNITS: &str = r#"
 name = "pbx"
 systemd = "pbx.service"
 version_command = ["/bin/cat", "/etc/pbx-version"]
+local_data = ["/root/attempts"]
 "#;
 /// Notes every attempt outside the data, and gives the service a timer that `systemctl enable` would enable too.
 const PREPARE: &str = r"cd /etc/systemd/system; echo 1 >/etc/pbx-version; touch /root/attempts

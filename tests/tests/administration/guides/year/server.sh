@@ -72,6 +72,7 @@ configure_cluster() {
     sed --in-place '/^\[recordings\]/a keep_mib = 100' $CONFIG
     printf '\n[archive]\nurl = "/mnt/nas/calls"\n\n[alerts]\ncommand = ["/usr/bin/logger", "-t", "alert"]\n' >>$CONFIG
     holdfast config apply
+    holdfast recordings retention --yes
     holdfast cluster restart
 }
 
