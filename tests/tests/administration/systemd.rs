@@ -222,7 +222,7 @@ systemctl daemon-reload"#;
 #[test]
 fn twelve_services_that_start_together_on_a_busy_machine_never_fail() {
     const SERVICE: &str =
-        "[Service]\nExecStartPre=/bin/sh -c 'echo %n >>/root/starts'\nExecStart=/bin/sleep infinity\n";
+        "[Service]\nExecStartPre=/bin/sh -c 'echo %n >>/var/log/starts'\nExecStart=/bin/sleep infinity\n";
     const ROUNDS: usize = 20;
     let names: Vec<String> = (1..=12).map(|number| format!("part{number}.service")).collect();
     let mut configuration = String::new();
@@ -233,14 +233,14 @@ fn twelve_services_that_start_together_on_a_busy_machine_never_fail() {
     let machines = Machines::boot(&configuration, &services).unwrap();
     let active = machines.wait_active_other_than("nobody").unwrap();
     active
-        .try_run("holdfast wait && rm /root/starts && systemd-run sh -c 'while :; do :; done'")
+        .try_run("holdfast wait && rm /var/log/starts && systemd-run sh -c 'while :; do :; done'")
         .unwrap();
 
     for _ in 0..ROUNDS {
         active.try_run("holdfast pbx restart").unwrap();
     }
 
-    let starts = active.try_run("cat /root/starts").unwrap();
+    let starts = active.try_run("cat /var/log/starts").unwrap();
     assert_eq!(starts.lines().count(), ROUNDS * names.len());
     let log = active.try_run("journalctl --unit vip-agent").unwrap();
     assert!(!log.contains("starting failed") && !log.contains("killing"), "{log}");

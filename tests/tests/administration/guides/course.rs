@@ -52,7 +52,7 @@ fn five_commands_lead_to_a_passed_drill_and_one_upgrades() {
     );
     let calls = successor.try_run("cat /var/lib/pbx/calls").unwrap();
     assert!(
-        n1.try_run("cat /root/calls")
+        n1.try_run("cat /var/log/calls")
             .unwrap()
             .lines()
             .all(|call| calls.contains(call))

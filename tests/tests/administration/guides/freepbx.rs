@@ -69,7 +69,7 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
         "ended",
     );
     sh(n1, "rm --force /var/tmp/job");
-    sh(n2, "rm --force /var/tmp/job; grep -e --skipchown /root/fwconsole");
+    sh(n2, "rm --force /var/tmp/job; grep -e --skipchown /var/log/fwconsole");
     wait_output(
         n2,
         "touch /var/spool/asterisk/incron/firewall; ls /root",
@@ -86,7 +86,7 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     // Neither a standby that was silenced by hand nor a deleted copy costs the cluster its jobs.
     sh(n1, "crontab -u asterisk -r");
     sh(n2, "holdfast wait --node n1; holdfast switchover n1");
-    sh(n2, "test -z \"$(grep stop /root/fwconsole; pgrep --full '^pm2')\"");
+    sh(n2, "test -z \"$(grep stop /var/log/fwconsole; pgrep --full '^pm2')\"");
     wait_output(n1, "crontab -u asterisk -l", "/var/tmp/job");
     sh(n1, "sleep 2; rm /var/lib/asterisk/holdfast.crontab");
     wait_output(n1, "cat /var/lib/asterisk/holdfast.crontab", "/var/tmp/job");

@@ -19,7 +19,7 @@ cat >/var/lib/asterisk/bin/fwconsole <<'END'
 #!/bin/sh -e
 test -e /var/www/html/admin/bootstrap.php
 mysql -u freepbxuser "-p$(grep -o 'of-n.' /etc/freepbx.conf)" -e 'DO 1'
-echo "$*" >>/root/fwconsole
+echo "$*" >>/var/log/fwconsole
 if [ "$1" != start ] && pidof asterisk; then
     case $* in
     *--immediate*)

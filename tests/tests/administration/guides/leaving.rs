@@ -77,7 +77,7 @@ fn leaving_is_undone_or_completed_and_the_server_can_begin_again() {
     assert_eq!(
         sh(
             n1,
-            "cp /root/calls /tmp; grep -vxFf /var/lib/pbx/calls /tmp/calls || cat /etc/pbx/file"
+            "cp /var/log/calls /tmp; grep -vxFf /var/lib/pbx/calls /tmp/calls || cat /etc/pbx/file"
         ),
         "new"
     );

@@ -35,12 +35,12 @@ const ADDRESSES: [&str; 3] = ["10.0.0.131", "10.0.0.132", "10.0.0.133"];
 const VIP: &str = "10.0.0.130";
 const QUICK_SETUP: &str = "holdfast setup --node 10.0.0.132 --node 10.0.0.133 --log-mib 64";
 
-/// A stand-in PBX. It records each start, and records each call first in its data directory and then in `/root/calls`.
+/// A stand-in PBX. It records each start, and each call first in its data directory and then in `/var/log/calls`.
 const PBX: &str = "
 [Service]
 ExecStartPre=/usr/bin/test ! -e /root/broken
 ExecStart=/bin/sh -ec 'cd /var/lib/pbx; hostname >>starts; exec 3>>calls; \
-    while sleep 0.1; do call=$(date +%%s%%N); echo $$call >&3; echo $$call >>/root/calls; done'
+    while sleep 0.1; do call=$(date +%%s%%N); echo $$call >&3; echo $$call >>/var/log/calls; done'
 [Install]
 WantedBy=multi-user.target
 ";

@@ -57,7 +57,7 @@ fn a_migration_ignores_its_terminal_keeps_the_operators_drain_and_is_not_replaye
         "chmod +x /root/systemctl; holdfast pbx stop; holdfast node drain n3
         PATH=/root:$PATH holdfast leave --yes; systemctl is-active pbx",
     );
-    sh(n3, "test ! -e /root/calls");
+    sh(n3, "test ! -e /var/log/calls");
 }
 
 #[test]

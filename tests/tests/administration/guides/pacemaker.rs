@@ -67,7 +67,7 @@ fn a_pbx_is_taken_from_pacemaker_with_the_commands_that_migrate_prints() {
     machines.ping_vip().unwrap();
     sh(
         n1,
-        &format!("echo yes | {migrate}; cp /root/calls /tmp; ! grep -vxFf /var/lib/pbx/calls /tmp/calls"),
+        &format!("echo yes | {migrate}; cp /var/log/calls /tmp; ! grep -vxFf /var/lib/pbx/calls /tmp/calls"),
     );
     assert!(sh(n1, &format!("umount /var/lib/pbx.before-holdfast; echo yes | {drill}")).contains("The drill passed"));
     machines.ping_vip().unwrap();

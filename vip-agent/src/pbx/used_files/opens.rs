@@ -60,6 +60,8 @@ struct State {
     watched: Vec<Mount>,
     batch: Batch,
     written: Vec<(Arc<Cgroups>, OwnedFd)>,
+    /// Those of the previous batch, which may have been taken just before they were renamed.
+    written_before: Vec<(Arc<Cgroups>, OwnedFd)>,
 }
 
 impl Opens {
@@ -102,13 +104,17 @@ impl Opens {
     pub(super) fn take(&self) -> Batch {
         let mut state = self.state.lock();
         let mut batch = std::mem::take(&mut state.batch);
-        let written = std::mem::take(&mut state.written);
+        let [written, before] = [
+            std::mem::take(&mut state.written),
+            std::mem::take(&mut state.written_before),
+        ];
         drop(state);
-        for (cgroups, file) in written {
-            if let Ok(path) = fs::read_link(path_of(&file)) {
-                batch.insert((cgroups, path), Use::Written);
+        for (cgroups, file) in written.iter().chain(&before) {
+            if let Ok(path) = fs::read_link(path_of(file)) {
+                batch.insert((cgroups.clone(), path), Use::Written);
             }
         }
+        self.state.lock().written_before = written;
         batch
     }
 }
@@ -252,5 +258,16 @@ mod tests {
         let usage = |name: &str| found.get(&top.path().join(name)).copied();
         let expected = [Some(Use::Read), Some(Use::Written), None, Some(Use::Read)];
         assert_eq!(["read", "written", "foreign", "brief"].map(usage), expected);
+
+        Program::from_words(&["mv", "written", "late"], Limit::Total(Duration::from_secs(60)))
+            .current_dir(top.path())
+            .output()
+            .unwrap();
+        assert!(
+            opens
+                .take()
+                .into_keys()
+                .any(|(_, path)| path == top.path().join("late"))
+        );
     }
 }
