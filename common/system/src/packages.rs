@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
 use std::hash::{BuildHasher as _, RandomState};
+use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
-use crate::directories::entries;
+use crate::escape;
+use crate::safe_path::unless_missing;
 
 /// apt holds the first for a whole update, and dpkg the second for each of its runs.
 const LOCKS: [&str; 2] = ["/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock"];
@@ -46,53 +48,66 @@ fn stamp(root: &Path) -> Option<(u64, i64, i64)> {
     Some((found.ino(), found.ctime(), found.ctime_nsec()))
 }
 
-fn read_text(file: &Path) -> String {
-    String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned()
+/// Returns the default value for a path that does not exist, and names the path in any other error.
+fn read_with<T: Default>(path: &Path, read: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    let name_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", escape::path(path)));
+    Ok(unless_missing(read(path)).map_err(name_path)?.unwrap_or_default())
 }
 
-/// Returns a package's name without the numbers that differ between its versions, as in libicu72 and libssl3t64.
-fn family(name: &str) -> String {
-    let name = name.trim_end_matches("t64");
-    name.replace(|character: char| character.is_ascii_digit() || character == '.', "")
+fn read_text(file: &Path) -> io::Result<String> {
+    read_with(file, |file| Ok(String::from_utf8_lossy(&fs::read(file)?).into_owned()))
+}
+
+/// Returns a package's name without the numbers that differ between its versions, as in libicu72 and php8.2-mysql.
+/// A number after a single letter is part of a name, as in g729.
+fn family(name: &str) -> Vec<&str> {
+    let words = name.trim_end_matches("t64").split('-').map(|word| {
+        let stem = word.trim_end_matches(|character: char| character.is_ascii_digit() || character == '.');
+        if stem.len() == 1 { word } else { stem }
+    });
+    words.filter(|word| !word.is_empty()).collect()
 }
 
 impl Packages {
     /// `root` is the root directory.
-    pub fn read(root: &Path) -> Self {
+    pub fn read(root: &Path) -> io::Result<Self> {
         let mut packages = Self {
             root: root.to_owned(),
             stamp: stamp(root),
             ..Self::default()
         };
-        for paragraph in read_text(&root.join(STATUS)).split("\n\n") {
+        for paragraph in read_text(&root.join(STATUS))?.split("\n\n") {
             packages.add_status(paragraph);
         }
         let names = packages.installed.iter().map(|package| package.name.clone());
         let positions: BTreeMap<String, usize> = names.zip(0..).collect();
-        for list in entries(&root.join("var/lib/dpkg/info")).filter(|file| file.extension() == Some("list".as_ref())) {
+        let infos: Vec<PathBuf> = read_with(&root.join("var/lib/dpkg/info"), |directory| {
+            fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect()
+        })?;
+        for list in infos.iter().filter(|file| file.extension() == Some("list".as_ref())) {
             let stem = list.file_stem().unwrap_or_default().to_string_lossy();
             // The architecture may follow the name.
             if let Some(position) = stem.split(':').next().and_then(|name| positions.get(name)) {
-                for path in fs::read(&list).unwrap_or_default().split(|byte| *byte == b'\n') {
+                for path in read_with(list, |list| fs::read(list))?.split(|byte| *byte == b'\n') {
                     packages.files.push((packages.hash(path), *position));
                 }
             }
         }
         // ucf manages the configuration files that packages generate, such as PHP's.
-        for line in read_text(&root.join("var/lib/ucf/registry")).lines() {
+        for line in read_text(&root.join("var/lib/ucf/registry"))?.lines() {
             if let Some((name, path)) = line.split_once(char::is_whitespace)
                 && let Some(position) = positions.get(name)
             {
                 packages.files.push((packages.hash(path.trim().as_bytes()), *position));
             }
         }
-        for line in read_text(&root.join("var/lib/ucf/hashfile")).lines() {
+        for line in read_text(&root.join("var/lib/ucf/hashfile"))?.lines() {
             if let Some((digest, path)) = line.split_once(' ') {
                 packages.configuration.insert(path.trim().into(), digest.to_owned());
             }
         }
         packages.files.sort_unstable();
-        packages
+        Ok(packages)
     }
 
     fn add_status(&mut self, paragraph: &str) {
@@ -181,7 +196,7 @@ mod tests {
         write("dpkg/info/gone.list", "/etc/gone.conf\n");
         write("ucf/registry", "libssl3t64 \t /etc/generated.ini\n");
         write("ucf/hashfile", &format!("{empty}  /etc/generated.ini\n"));
-        let packages = Packages::read(root.path());
+        let packages = Packages::read(root.path()).unwrap();
 
         let has_owner = |path: &str| packages.owner(path.as_ref()).is_some();
         assert_eq!(["/usr/lib/libssl.so.3", "/etc/generated.ini"].map(has_owner), [true; 2]);
@@ -197,5 +212,23 @@ mod tests {
         write("dpkg/status.new", "");
         fs::rename(root.path().join("var/lib/dpkg/status.new"), root.path().join(STATUS)).unwrap();
         assert!(packages.is_outdated());
+    }
+
+    #[test]
+    fn only_a_missing_database_is_empty() {
+        let root = tempfile::tempdir().unwrap();
+        assert!(Packages::read(root.path()).unwrap().installed.is_empty());
+        fs::create_dir_all(root.path().join(STATUS)).unwrap();
+        let error = Packages::read(root.path()).err().unwrap();
+        assert!(error.to_string().contains(STATUS), "{error}");
+    }
+
+    #[test]
+    fn versions_of_a_package_are_one_family_and_codecs_are_not() {
+        assert_eq!(family("php7.4-mysql"), family("php8.2-mysql"));
+        assert_eq!(family("postgresql-15-cron"), family("postgresql-17-cron"));
+        assert_eq!(family("libldap-2.5-0"), family("libldap2"));
+        assert_ne!(family("freeswitch-mod-g723-1"), family("freeswitch-mod-g729"));
+        assert_ne!(family("asterisk-moh-opsound-g722"), family("asterisk-moh-opsound-g729"));
     }
 }

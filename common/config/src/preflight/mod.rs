@@ -22,6 +22,8 @@ pub struct Fault {
     pub message: String,
     /// True if the message quotes a command's arguments. Only users who may read the configuration may then see it.
     pub quotes_arguments: bool,
+    /// True if only a file is missing that a standby copies from the active node.
+    pub awaits_copy: bool,
 }
 
 #[derive(Debug, Default)]
@@ -61,6 +63,7 @@ impl Checked {
             key,
             message,
             quotes_arguments: false,
+            awaits_copy: false,
         }));
     }
 
@@ -74,6 +77,7 @@ impl Checked {
                 key,
                 message,
                 quotes_arguments: true,
+                awaits_copy: false,
             });
         }
         self.note(key, executable(program, replicated));

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use holdfast_system::accounts::Account;
 
-use super::{Checked, regular_file};
+use super::{Checked, Fault, regular_file};
 use crate::assignments;
 
 const KEY: &str = "systemd";
@@ -113,7 +113,14 @@ fn check_settings(files: Vec<PathBuf>, mount: &Path, checked: &mut Checked) {
     for file in values("EnvironmentFile").into_iter().filter(is_fixed_path) {
         checked.environment_files.push(file.into());
         let what = "the service's environment file";
-        checked.note(KEY, regular_file(what, Path::new(file), &checked.replicated(mount)));
+        if let Err(message) = regular_file(what, Path::new(file), &checked.replicated(mount)) {
+            checked.faults.push(Fault {
+                key: KEY,
+                message,
+                quotes_arguments: false,
+                awaits_copy: Path::new(file).symlink_metadata().is_err(),
+            });
+        }
     }
     if values("User").first().is_some_and(|user| !["root", "0"].contains(user)) {
         checked.unprivileged = [&checked.programs[earlier..], &checked.environment_files].concat();

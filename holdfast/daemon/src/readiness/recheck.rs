@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::agent::AgentLink;
 use crate::used_files::UsedFiles;
 
-/// A node that takes longer is judged by its last results. The work goes on.
+/// A standby that takes longer is unfit for a planned move until it has finished. The work goes on.
 const OWN_WITHIN: Duration = Duration::from_secs(12);
 const PEER_WITHIN: Duration = Duration::from_secs(14);
 
@@ -31,7 +31,11 @@ impl Recheck {
         if self.local.live.current().file().own_units().is_empty() {
             return;
         }
-        let _ = timeout(OWN_WITHIN, tokio::spawn(self.clone().recheck_this_node())).await;
+        let finished = timeout(OWN_WITHIN, tokio::spawn(self.clone().recheck_this_node())).await;
+        if finished.is_err() && !self.local.is_active() {
+            let why = format!("that takes more than {} s", OWN_WITHIN.as_secs());
+            self.used_files.report_unchecked(&why);
+        }
         if self.local.is_active() {
             let ask = async |name: String| {
                 let request = |to| async { SoftwareClient::new(to).recheck(RecheckRequest::default()).await };

@@ -142,14 +142,15 @@ impl Identity {
 
 impl Disk {
     /// Reads the packages again if they have changed, and forgets the paths that are no longer needed.
-    pub(super) fn refresh(&mut self, is_needed: impl Fn(&Path) -> bool) {
+    pub(super) fn refresh(&mut self, is_needed: impl Fn(&Path) -> bool) -> io::Result<()> {
         if self.packages.is_outdated() {
-            self.packages = Packages::read(Path::new("/"));
+            self.packages = Packages::read(Path::new("/"))?;
             self.known.clear();
         }
         let accounts = ["/etc/passwd", "/etc/group"].map(|file| Some(stamp(&std::fs::metadata(file).ok()?)));
         let has_same_accounts = std::mem::replace(&mut self.accounts, accounts) == accounts;
         self.known.retain(|path, _| has_same_accounts && is_needed(path));
+        Ok(())
     }
 
     /// Returns the state of a file, directory or link. It is read again only if its inode has changed.

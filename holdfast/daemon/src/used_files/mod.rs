@@ -136,7 +136,7 @@ impl UsedFiles {
             let current = this.local.live.current();
             let mut replica = this.replica.lock();
             work(
-                replica.get_or_insert_with(|| Replica::load(current.file())),
+                replica.get_or_insert_with(|| Replica::load(&current.file().store.path)),
                 current.file(),
             )
         })
@@ -186,8 +186,13 @@ impl UsedFiles {
             self.agent.set_file_problems(Vec::new());
             return Ok(());
         }
-        if !self.step(|replica, config| replica.prepare(config)).await? {
-            return Ok(());
+        match self.step(|replica, config| replica.prepare(config)).await? {
+            Ok(true) => {}
+            Ok(false) => return Ok(()),
+            Err(error) => {
+                self.report_unchecked(&error.to_string());
+                return Ok(());
+            }
         }
         let is_cleared = rounds.signs.clear.is_some_and(|earlier| Some(earlier) < signs.clear);
         let searches = is_active && is_healthy && (is_urgent || now_ms >= rounds.search_due_ms);
@@ -209,11 +214,20 @@ impl UsedFiles {
 
         if let Some((peer, revision)) = peer.zip(signs.revision)
             && revision != rounds.followed
-            && let Ok(active) = self.fetch_record(&peer).await
         {
-            rounds.followed = revision;
-            let removed = self.step(|replica, config| replica.follow(config, active)).await?;
-            self.record_event(&mut rounds, "removed its copy of", removed, &peer);
+            match self.fetch_record(&peer).await {
+                Ok(active) => {
+                    rounds.followed = revision;
+                    let removed = self.step(|replica, config| replica.follow(config, active)).await?;
+                    self.record_event(&mut rounds, "removed its copy of", removed, &peer);
+                }
+                Err(error) if is_urgent => {
+                    self.report_unchecked(&format!("asking {peer}: {error:#}"));
+                    return Ok(());
+                }
+                // The active node may have died, and a failover goes by the last record.
+                Err(_) => {}
+            }
         }
         let store = self.local.handle.store().clone();
         let due = self.step(move |replica, config| {
@@ -232,6 +246,15 @@ impl UsedFiles {
         self.conclude(is_urgent).await
     }
 
+    /// Makes this node unfit for a planned move until a round has been completed.
+    pub(crate) fn report_unchecked(&self, why: &str) {
+        let unchecked = report::unchecked(why);
+        let mut problems = self.agent.state().file_problems.clone();
+        problems.retain(|problem| problem.subject != unchecked.subject);
+        problems.push(unchecked);
+        self.agent.set_file_problems(problems);
+    }
+
     /// Stores the record, and publishes its revision and the problems.
     async fn conclude(self: &Arc<Self>, is_urgent: bool) -> Result<(), Status> {
         let is_active = self.local.is_active();
@@ -243,7 +266,7 @@ impl UsedFiles {
             let users = accounts.into_iter().filter(|account| !account.group);
             replica.users.extend(users.map(|account| account.name));
             replica.generate();
-            replica.save(config);
+            replica.save(&config.store.path);
             (replica.revision, replica.problems(is_active, is_urgent))
         });
         let (revision, problems) = concluded.await?;
@@ -359,7 +382,7 @@ impl UsedFiles {
             return Ok(());
         }
         self.step(|replica, config| {
-            if !replica.prepare(config) {
+            if !replica.prepare(config)? {
                 return Err(Status::unavailable("a package update is running"));
             }
             replica.add(paths.into_iter().map(path_from));

@@ -33,8 +33,10 @@ const RETRY_AFTER_MS: u64 = 30_000;
 #[derive(Default)]
 pub(super) struct Replica {
     pub(super) record: Record,
-    /// The hash of the record as it is stored.
+    /// The hash of the record after the last round.
     pub(super) revision: u64,
+    /// The last revision that has reached the disk.
+    stored: u64,
     /// The users who own the PBX's data. The groups of other users, such as the administrators, may differ.
     pub(super) users: BTreeSet<String>,
     disk: Disk,
@@ -61,8 +63,8 @@ pub(super) fn kept_place(config: &Config, path: &Path) -> io::Result<RootedPath>
 }
 
 impl Replica {
-    pub(super) fn load(config: &Config) -> Self {
-        let file = config.store.path.join(FILE);
+    pub(super) fn load(directory: &Path) -> Self {
+        let file = directory.join(FILE);
         let read = || -> Result<UsedFiles> {
             let bytes = unless_missing(std::fs::read(&file))?.unwrap_or_else(|| HEADER.to_vec());
             let (checksum, message) = match bytes.strip_prefix(HEADER).context("its format is unknown")? {
@@ -80,26 +82,29 @@ impl Replica {
         }
     }
 
-    /// Stores the record if it has changed. A failure is repaired by the next change.
-    pub(super) fn save(&mut self, config: &Config) {
+    /// Stores the record unless the disk has it already. After a failure, the next round tries again.
+    pub(super) fn save(&mut self, directory: &Path) {
         let message = UsedFiles::from(&self.record).encode_to_vec();
         let checksum = blake3::hash(&message);
         let revision = u64::from_le_bytes(*checksum.as_bytes().first_chunk().expect("a hash has 32 bytes")) | 1;
-        let is_first = self.revision == 0;
-        if std::mem::replace(&mut self.revision, revision) != revision && !(is_first && self.record.entries.is_empty())
-        {
-            let bytes = [HEADER, checksum.as_bytes(), &message].concat();
-            if let Err(error) = atomic_file::write(&config.store.path.join(FILE), &bytes, 0o600) {
-                tracing::warn!(%error, "cannot store the record of the files that the PBX uses");
-            }
+        let earlier = std::mem::replace(&mut self.revision, revision);
+        if self.stored == revision || (earlier == 0 && self.record.entries.is_empty()) {
+            self.stored = revision;
+            return;
+        }
+        let bytes = [HEADER, checksum.as_bytes(), &message].concat();
+        match atomic_file::write(&directory.join(FILE), &bytes, 0o600) {
+            Ok(()) => self.stored = revision,
+            Err(_) if earlier == revision => {}
+            Err(error) => tracing::warn!(%error, "cannot store the record of the files that the PBX uses"),
         }
     }
 
     /// Applies the configuration. Returns false while packages are being changed, because their files are then not
     /// what the database says.
-    pub(super) fn prepare(&mut self, config: &Config) -> bool {
+    pub(super) fn prepare(&mut self, config: &Config) -> io::Result<bool> {
         if packages::is_updating() {
-            return false;
+            return Ok(false);
         }
         let scope = Scope::new(config, &config.units);
         if scope != self.scope {
@@ -115,8 +120,8 @@ impl Replica {
             address: Some(own),
             other_addresses: nodes.filter(|address| *address != own).collect(),
         };
-        self.disk.refresh(|path| self.record.entries.contains_key(path));
-        true
+        self.disk.refresh(|path| self.record.entries.contains_key(path))?;
+        Ok(true)
     }
 
     /// Examines every recorded path on this server. Returns true if the record has changed, or a deleted path is back.
@@ -379,5 +384,23 @@ impl Replica {
         let all = self.differences.iter();
         all.filter(|(_, (difference, _))| *difference == Difference::Differs)
             .map(|(path, _)| path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_that_could_not_be_stored_is_stored_by_the_next_round() {
+        let top = tempfile::tempdir().unwrap();
+        let directory = top.path().join("store");
+        let mut replica = Replica::load(&directory);
+        replica.save(&directory);
+        replica.record.created_files = 7;
+        replica.save(&directory);
+        std::fs::create_dir(&directory).unwrap();
+        replica.save(&directory);
+        assert_eq!(Replica::load(&directory).record.created_files, 7);
     }
 }

@@ -12,6 +12,7 @@ use holdfast_system::escape;
 
 use super::record::Record;
 
+const UNCHECKED_FILES: &str = "comparison";
 const NAMED_MAX: usize = 5;
 const OR_LOCAL: &str = "If each server needs its own, add the path to the unit's `local_data`.";
 
@@ -103,6 +104,13 @@ pub(super) fn problems<'a>(
         );
     }
     found
+}
+
+/// Reports that a comparison has failed. Earlier results must not make this node look ready.
+pub(super) fn unchecked(why: &str) -> Problem {
+    let what = format!("it could not compare the files that the PBX uses: {why}");
+    let problem = Problem::new(Kind::SoftwareDiffers, what).about(UNCHECKED_FILES);
+    problem.advise("It tries again every few seconds. If this lasts, check that server's disk and load.".to_owned())
 }
 
 /// Reports a record that takes no more paths, with the directory that has most of them.

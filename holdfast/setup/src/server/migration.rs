@@ -270,6 +270,7 @@ fn obstacles(running: &Config, future: &Config, awaits_prerequisites: bool) -> R
         found.extend(
             faults
                 .iter()
+                .filter(|fault| runs_pbx || !fault.awaits_copy)
                 .map(|fault| format!("unit {}: {}", unit.name, fault.message)),
         );
     }

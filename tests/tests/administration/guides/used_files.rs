@@ -8,7 +8,7 @@ const STATUS: &str = r"holdfast status | tr -s '\n ' ' '";
 /// The PBX runs each script that appears in its data directory, as a call would.
 const SCRIPTED_PBX: &str = "
 [Service]
-EnvironmentFile=-/etc/default/pbx
+EnvironmentFile=/etc/default/pbx
 ExecStart=/bin/sh -c 'cd /var/lib/pbx; exec 3</opt/start/held; sh /opt/start/script; \
     while sleep 0.1; do [ ! -e call ] || { sh call; rm call; }; done'
 [Install]
@@ -112,6 +112,12 @@ fn a_standby_gets_what_the_pbx_uses_and_status_names_the_rest_before_a_move() {
     refused(n1, "holdfast drill --yes", "nothing was changed");
     wait_output(n1, STATUS, "apt-get install --reinstall codec");
     sh(n2, &format!("test ! -e /usr/share/codec; version=2\n{PACKAGE}"));
+    wait_ok(n1);
+
+    // Without dpkg's database, nobody knows which files may be copied.
+    sh(n2, "cd /var/lib/dpkg; mv status away; mkdir status");
+    refused(n1, "holdfast switchover n2", "could not compare");
+    sh(n2, "cd /var/lib/dpkg; rmdir status; mv away status");
     wait_ok(n1);
 
     // A directory that is moved leaves a link, and a file that was away comes back.
