@@ -16,7 +16,24 @@ fn setup_starts_kamailio() {
     );
     an_upgrade_of_postgresql_keeps_the_subscribers(active(&machines));
     calls_work_as_soon_as_rtpengine_answers_again(&machines);
+    kamailio_is_restarted_if_it_stands_still_but_not_if_it_waits(active(&machines));
     a_standby_needs_the_same_programs(&machines);
+}
+
+fn kamailio_is_restarted_if_it_stands_still_but_not_if_it_waits(node: &Machine) {
+    let oldest = "pgrep --oldest --exact kamailio";
+    let before = sh(node, &format!("holdfast wait >/dev/null; sleep 10; {oldest}"));
+    // The four UDP workers take no request, as when they wait for a lock in PostgreSQL.
+    let workers = "$(pgrep --exact kamailio | sed -n 2,5p)";
+    sh(
+        node,
+        &format!("kill -STOP {workers}; sleep 8; kill -CONT {workers}; holdfast wait"),
+    );
+    assert_eq!(sh(node, oldest), before);
+    sh(node, "pkill -STOP --exact kamailio");
+    wait_output(node, "holdfast events", "use no processor time");
+    wait_output(node, "holdfast events", "unit-restarted");
+    sh(node, "holdfast wait; holdfast clear");
 }
 
 /// A copy of the installed version stands in for a newer one. The next step registers the subscribers.
@@ -58,7 +75,7 @@ fn a_standby_needs_the_same_programs(machines: &Machines) {
     // An upgrade of the distribution keeps the old version beside the new one.
     sh(
         standby,
-        &format!("cd /usr/lib/postgresql; cp --archive 99 {version}; holdfast wait"),
+        &format!("cd /usr/lib/postgresql; cp --archive 99/. {version}; holdfast wait"),
     );
     sh(standby, "echo >>/usr/bin/rtpengine");
     wait_output(node, status, "[software-differs]");

@@ -2,6 +2,7 @@
 //! systemd, Compose or OCF. This module adds what all kinds share: probes, binds and the freezer.
 
 mod check_command;
+mod standstill;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -308,7 +309,14 @@ impl Runner {
     async fn probe(&self, observation: &mut Observation) {
         let settings = self.unit.settings.get();
         let healths = Vec::from_iter(settings.probes.iter().map(|probe| &probe.health));
-        let probing = probes::probe_all(healths, &self.unit.environment, settings.health_timeout);
+        let probing = async {
+            tokio::select! {
+                results = probes::probe_all(healths, &self.unit.environment, settings.health_timeout) => results,
+                () = standstill::wait(|| self.kind.known_cgroups()), if settings.restores_calls => {
+                    settings.probes.iter().map(|_| Err(standstill::error())).collect()
+                }
+            }
+        };
         let mut probing = std::pin::pin!(probing);
         let (results, calls) = match tokio::time::timeout(SLOW_PROBE, &mut probing).await {
             Ok(results) if results.iter().all(Result::is_ok) => (results, Calls::Unknown),
