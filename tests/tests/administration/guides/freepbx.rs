@@ -72,7 +72,7 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     sh(n2, "rm --force /var/tmp/job; grep -e --skipchown /var/log/fwconsole");
     wait_output(
         n2,
-        "touch /var/spool/asterisk/incron/firewall; ls /root",
+        "touch /var/spool/asterisk/incron/firewall; ls /run",
         "hook-firewall",
     );
     wait_output(
@@ -86,10 +86,14 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     // Neither a standby that was silenced by hand nor a deleted copy costs the cluster its jobs.
     sh(n1, "crontab -u asterisk -r");
     sh(n2, "holdfast wait --node n1; holdfast switchover n1");
-    sh(n2, "test -z \"$(grep stop /var/log/fwconsole; pgrep --full '^pm2')\"");
+    // Only the migration has stopped this server's own FreePBX with its hooks.
+    assert!(sh(n2, "cat /var/log/fwconsole").ends_with("start -q --skipchown"));
+    assert_eq!(sh(n2, "pgrep --full '^pm2' || true"), "");
     wait_output(n1, "crontab -u asterisk -l", "/var/tmp/job");
     sh(n1, "sleep 2; rm /var/lib/asterisk/holdfast.crontab");
     wait_output(n1, "cat /var/lib/asterisk/holdfast.crontab", "/var/tmp/job");
+    ordinary::wait_ok(n1);
+    assert!(!sh(n1, "holdfast events").contains("unit-local-data"));
     sh(
         n1,
         "mysql -e 'CREATE DATABASE since'; holdfast leave --yes; apt purge holdfast; mysql -e 'USE since'",

@@ -62,7 +62,7 @@ ExecStop=/usr/sbin/fwconsole stop
 WantedBy=multi-user.target
 END
 install --directory --owner asterisk /var/spool/asterisk/incron /var/spool/asterisk/cache /tftpboot /var/lib/php/sessions
-echo '/var/spool/asterisk/incron IN_CLOSE_WRITE /usr/bin/touch /root/hook-$#' >/etc/incron.d/sysadmin
+echo '/var/spool/asterisk/incron IN_CLOSE_WRITE /usr/bin/touch /run/hook-$#' >/etc/incron.d/sysadmin
 sed --in-place s,/srv/tftp,/tftpboot, /etc/default/tftpd-hpa
 echo "@daily echo $password" | crontab -u asterisk -
 systemctl enable --now mariadb apache2 cron incron tftpd-hpa
