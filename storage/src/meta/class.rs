@@ -131,13 +131,13 @@ impl Class {
     }
 
     /// Returns the class that an inode of this class has once it gets this name. A PBX keeps its call records among its
-    /// logs, but they must not be refused or lost like log lines.
+    /// logs, but they must not be refused or lost like log lines. Asterisk keeps its database among its uploads.
     #[must_use]
     pub fn for_name(self, name: &[u8]) -> Self {
-        if self == Self::Logs && is_call_record(name) {
-            Self::Default
-        } else {
-            self
+        match self {
+            Self::Logs if is_call_record(name) => Self::Default,
+            Self::Default if matches!(name, b"astdb.sqlite3" | b"astdb.sqlite3-journal") => Self::Database,
+            _ => self,
         }
     }
 
@@ -160,6 +160,13 @@ pub fn is_call_record(name: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn asterisks_database_leaves_only_the_default_class() {
+        assert_eq!(Class::Default.for_name(b"astdb.sqlite3-journal"), Class::Database);
+        assert_eq!(Class::Default.for_name(b"astdb.sqlite3.backup"), Class::Default);
+        assert_eq!(Class::Durable.for_name(b"astdb.sqlite3"), Class::Durable);
+    }
 
     #[test]
     fn call_records_are_told_from_logs_by_their_names() {
