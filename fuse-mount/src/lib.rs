@@ -4,7 +4,7 @@
 //! waits for replication. `docs/internals/semantics.md` lists the guarantees of each system call.
 //!
 //! Each module imports only from those after it in this list: `snapshot`, `lifecycle`, `requests`, `recordings`,
-//! `cache`, `read_pool`, `protocol`, `options`, `backend`.
+//! `cache`, `read_pool`, `readers`, `protocol`, `options`, `backend`.
 
 pub mod backend;
 mod cache;
@@ -16,6 +16,7 @@ mod linux;
 mod options;
 mod protocol;
 mod read_pool;
+mod readers;
 pub mod recordings;
 mod requests;
 pub mod snapshot;

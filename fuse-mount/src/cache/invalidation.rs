@@ -1,6 +1,6 @@
 //! Invalidates the kernel's caches after a change whose outcome is unknown.
 //!
-//! The kernel caches names forever and attributes for a long time. It drops what a change made stale only if that
+//! The kernel caches names, listings and attributes indefinitely. It drops what a change made stale only if that
 //! change succeeded.
 //!
 //! An invalidation may block on a directory that is being changed, on pages that are being written back, or on the
@@ -20,7 +20,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use tracing::debug;
 
-/// The names and the inode that a change affects. Invalidating a name also makes the kernel query its directory again.
+/// The names and the inode that a change affects. The directory of each name is invalidated too.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Invalidation {
     pub(crate) ino: Option<Ino>,
@@ -138,6 +138,7 @@ impl InvalidationQueues {
         thread::Builder::new().name("fuse-names".into()).spawn(move || {
             for (parent, name) in names {
                 log_failure(also.invalidate_name(parent, OsStr::from_bytes(&name)));
+                log_failure(also.invalidate_pages(parent, &WHOLE_FILE));
             }
         })?;
         let also = Arc::clone(kernel);

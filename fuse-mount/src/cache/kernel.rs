@@ -41,6 +41,12 @@ impl Kernel {
         self.notifier.inval_inode(INodeNo(ino.0), offset, len)
     }
 
+    /// Makes the kernel query the attributes again, and ignore those in the replies to its earlier requests. This waits
+    /// for no request, so any thread may call it for an inode that a running request keeps in memory.
+    pub(crate) fn invalidate_attributes(&self, ino: Ino) -> io::Result<()> {
+        self.holds(ino).map(drop)
+    }
+
     /// Returns true if the kernel has this inode in memory. The probe invalidates the attributes, and is written
     /// directly to the device because fuser hides its result.
     pub(crate) fn holds(&self, ino: Ino) -> io::Result<bool> {

@@ -7,5 +7,6 @@ mod deletions;
 pub(crate) mod holes;
 pub(crate) mod invalidation;
 pub(crate) mod kernel;
+pub(crate) mod listings;
 pub(crate) mod open_files;
 pub(crate) mod orphans;

@@ -4,6 +4,7 @@
 use crate::backend::Backend;
 use crate::cache::invalidation::Invalidator;
 use crate::cache::kernel::Kernel;
+use crate::cache::listings::Listings;
 use crate::cache::open_files::OpenFiles;
 use crate::cache::orphans::Orphans;
 use crate::error::MountError;
@@ -18,12 +19,12 @@ use crate::lifecycle::standby::Standby;
 use crate::linux::{self, Version};
 use crate::options::Options;
 use crate::read_pool::ReadPool;
+use crate::readers::Readers;
 use crate::recordings::{Keeping, Recordings};
 use crate::requests::dispatcher::{self, Dispatcher};
 use crate::requests::filesystem::ActiveFilesystem;
-use crate::requests::listings::Listings;
-use crate::requests::reaper;
 use crate::requests::seal::Seals;
+use crate::requests::{reaper, stale_attributes};
 use fuser::Filesystem;
 use holdfast_storage::types::{BLOCK, MAX_WRITE};
 use rustix::fs::{Mode, OFlags, open};
@@ -73,17 +74,19 @@ impl Mounted {
         // Build the state that the requests share first, because they can arrive as soon as the mount exists.
         let (invalidator, queues) = Invalidator::new();
         let (to_reaper, forgotten) = mpsc::channel();
+        let (stale, changes) = mpsc::channel();
         let (alive, ended) = mpsc::channel();
         let session_failed = |source| MountError::Session {
             path: path.to_owned(),
             source,
         };
-        let readers = options.readers;
+        let threads = options.readers + THREADS_FOR_CHANGES;
+        let readers = Arc::new(Readers::new(threads));
         // Scans for orphans are one request deadline apart, so a later scan sees the outcome of a request that was
         // still unknown at the first one.
         let scan_interval = options.deadline;
         let open_files = Arc::new(OpenFiles::default());
-        let read_pool = Arc::new(ReadPool::new(readers));
+        let read_pool = Arc::new(ReadPool::new(options.readers));
         let orphans = Arc::<Orphans>::default();
         let reaper = (Arc::clone(&orphans), to_reaper.clone());
         let recordings = Arc::new(Recordings::new(
@@ -101,13 +104,16 @@ impl Mounted {
             Seals::begin(Arc::clone(&backend), Arc::clone(&open_files), options.deadline).map_err(session_failed)?;
         let dispatcher = Arc::new(Dispatcher {
             backend,
-            listings: Listings::default(),
+            listings: Listings::new(),
             open_files,
             orphans,
             options,
             invalidator,
             punches: Arc::default(),
             forgotten: to_reaper,
+            stale,
+            last_written: Default::default(),
+            kernel: Default::default(),
             seals,
             read_pool: Arc::clone(&read_pool),
             _alive: alive,
@@ -116,17 +122,19 @@ impl Mounted {
         let flags = MountFlags::NOSUID | MountFlags::NODEV;
         let (mut mounted, kernel) = begin(
             path,
-            ActiveFilesystem::new(Arc::clone(&dispatcher)),
+            ActiveFilesystem::new(Arc::clone(&dispatcher), Arc::clone(&readers)),
             flags,
-            readers + THREADS_FOR_CHANGES,
+            threads,
         )?;
         // From here on, an error drops `mounted`, which aborts and detaches the mount.
         mounted.read_pool = Some(read_pool);
+        readers.mounted(mounted.device.try_clone().map_err(session_failed)?);
         // Start the guard before the threads that invalidate the kernel's cache. They can block in the kernel, and only
         // the guard releases them if the daemon is killed.
         mounted.guard = Some(Guard::of(mounted.connection).map_err(session_failed)?);
         let kernel = Arc::new(kernel);
         recordings.mounted(&kernel);
+        dispatcher.kernel.get_or_init(|| Arc::downgrade(&kernel));
         mounted.recordings = Some(recordings);
         // These threads hold the dispatcher only weakly, so that it is dropped when the mount ends, which ends them
         // too.
@@ -136,6 +144,11 @@ impl Mounted {
             .spawn(move || dispatcher::watch_deadlines(&ended, &weak))
             .map_err(session_failed)?;
         queues.spawn_threads(&kernel).map_err(session_failed)?;
+        let (weak, also) = (Arc::downgrade(&dispatcher), Arc::clone(&kernel));
+        thread::Builder::new()
+            .name("fuse-stale".into())
+            .spawn(move || stale_attributes::serve(&changes, &also, &weak))
+            .map_err(session_failed)?;
         let weak = Arc::downgrade(&dispatcher);
         thread::Builder::new()
             .name("fuse-orphans".into())

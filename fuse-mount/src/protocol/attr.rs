@@ -8,25 +8,18 @@ use holdfast_storage::plan::op::{Refusal, SetTime};
 use holdfast_storage::types::{BLOCK, Ino, Time};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The kernel may cache names practically forever, because every change either goes through this kernel or is followed
-/// by an invalidation.
+/// The kernel may cache names and attributes practically forever, because every change either goes through this kernel
+/// or is followed by an invalidation (see `requests::stale_attributes`).
 pub(crate) const TTL: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Returns how long the kernel may cache attributes that it queried. The time is limited because cached attributes can
-/// be stale: the kernel drops them after a change, but a reply that was already in flight may bring the old values
-/// back. The kernel does not detect such a stale reply if the change was made in a directory, to an ACL or through a
-/// mapping.
+/// Returns how long the kernel may cache attributes that it queried.
 ///
 /// The attributes of a sparse file are not cached, because it must appear without holes as soon as it has a writer
 /// (`Dispatcher::describe`). Otherwise a program that skips holes while copying could miss bytes that were written
 /// through a mapping.
 pub(crate) fn queried_ttl(attr: &FileAttr) -> Duration {
     let is_sparse = attr.kind == FileType::RegularFile && attr.blocks * 512 < attr.size;
-    Duration::from_secs(match attr.kind {
-        FileType::Directory => 5,
-        _ if is_sparse => 0,
-        _ => 60,
-    })
+    if is_sparse { Duration::ZERO } else { TTL }
 }
 
 /// Returns how long the kernel may cache the attributes in the reply to a change. Their block count assumes that the
@@ -36,16 +29,6 @@ pub(crate) fn changed_ttl(attr: &FileAttr) -> Duration {
         Duration::ZERO
     } else {
         queried_ttl(attr)
-    }
-}
-
-/// Returns how long the kernel may cache the names and attributes in a listing. The time is long because a walk through
-/// a million files returns to the first ones only after minutes. Directories and sparse files keep `queried_ttl`. For a
-/// file, only an ACL or a time set through a mapping could be stale.
-pub(crate) fn listed_ttl(attr: &FileAttr) -> Duration {
-    match queried_ttl(attr) {
-        ttl if attr.kind == FileType::Directory || ttl.is_zero() => ttl,
-        _ => Duration::from_secs(600),
     }
 }
 

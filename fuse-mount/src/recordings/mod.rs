@@ -291,9 +291,9 @@ impl Recordings {
         }
     }
 
-    /// Makes the kernel query the attributes of a directory to which no request of its own has added a file.
+    /// Makes the kernel list and query a directory again that no request of its own has changed.
     pub fn invalidate_directory(&self, directory: Ino) {
-        self.tell_kernel(|kernel| kernel.invalidate_pages(directory, &(0..0)));
+        self.tell_kernel(|kernel| kernel.invalidate_pages(directory, &WHOLE_FILE));
     }
 
     /// Commits steps that write to this file, and then invalidates the file in the kernel's cache.
@@ -335,6 +335,8 @@ impl Recordings {
         drop(deletion);
         // This waits for lookups in the directory, so the kernel cannot learn of the inode again after it is reaped.
         self.tell_kernel(invalidate_name);
+        self.invalidate_directory(parent);
+        self.tell_kernel(|kernel| kernel.invalidate_attributes(known_as));
         self.reap_when_closed(ino);
         outcome.map(drop)
     }

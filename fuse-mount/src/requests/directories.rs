@@ -116,7 +116,7 @@ fn dots(backend: &impl Backend, dir: Ino, offset: u64) -> Result<Vec<DirEntry>, 
 
 impl<B: Backend> Dispatcher<B> {
     /// Returns the cookie at which this listing of the directory stops. The end is fixed when the listing begins, so
-    /// that a program that creates names while it reads does not meet its own new entries forever (see `listings`).
+    /// that a program that creates names while it reads does not meet its own new entries forever (see `cache::listings`).
     pub(crate) fn listing_end(&self, dir: Ino, handle: FileHandle, offset: u64) -> Result<u64, Failure> {
         if offset == 0 {
             self.listings.begin(handle, self.backend.getattr(dir)?.next_cookie);

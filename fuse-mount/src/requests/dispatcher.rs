@@ -6,22 +6,25 @@
 use crate::backend::Backend;
 use crate::cache::holes::Punches;
 use crate::cache::invalidation::{Invalidation, Invalidator, WHOLE_FILE};
+use crate::cache::kernel::Kernel;
+use crate::cache::listings::Listings;
 use crate::cache::open_files::OpenFiles;
 use crate::cache::orphans::Orphans;
 use crate::options::Options;
 use crate::protocol::attr;
 use crate::protocol::reply::{Refuse, inode};
 use crate::read_pool::{PendingReply, ReadPool};
-use crate::requests::listings::Listings;
 use crate::requests::seal::Seals;
+use crate::requests::stale_attributes::Stale;
 use fuser::{FileAttr, ReplyEmpty, ReplyEntry};
 use holdfast_replicator::write::request::{Failure, Request, Wait};
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::{Op, Reply};
 use holdfast_storage::types::Ino;
 use std::convert::Infallible;
+use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 /// A query may be failed up to this long after its deadline.
@@ -38,6 +41,11 @@ pub(crate) struct Dispatcher<B> {
     pub(crate) punches: Arc<Punches>,
     /// Sends the orphans that the kernel has forgotten to the reaper.
     pub(crate) forgotten: Sender<Ino>,
+    /// Sends what each change has altered to `stale_attributes::serve`.
+    pub(crate) stale: Sender<Stale>,
+    /// The inode of the last write, until its size is queried.
+    pub(crate) last_written: AtomicU64,
+    pub(crate) kernel: OnceLock<Weak<Kernel>>,
     pub(crate) seals: Seals,
     pub(crate) read_pool: Arc<ReadPool>,
     /// Dropping this sender tells `watch_deadlines` that the mount has ended.
@@ -160,12 +168,17 @@ impl<B: Backend> Dispatcher<B> {
         let dispatcher = Arc::clone(self);
         // Take what the callback needs from the operation before it is moved into the request.
         let invalidation = Invalidation::for_op(&op);
+        let stale = Stale::after(&op);
         let may_orphan = matches!(
             op,
             Op::CreateUnnamed { .. } | Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. }
         );
         let done = move |outcome: Result<Reply, Failure>| match outcome {
             Ok(outcome) => {
+                stale
+                    .into_iter()
+                    .flatten()
+                    .for_each(|stale| dispatcher.note_stale(stale));
                 // Track the orphan before replying, because the kernel may forget the inode right after the reply.
                 if let Reply::Done { orphaned: Some(ino) } = outcome {
                     dispatcher.orphans.add(ino);
@@ -186,6 +199,11 @@ impl<B: Backend> Dispatcher<B> {
             deadline_ms,
             done: Box::new(done),
         });
+    }
+
+    pub(crate) fn note_stale(&self, stale: Stale) {
+        // Sending fails only when the mount has ended.
+        let _ = self.stale.send(stale);
     }
 
     /// Makes the kernel drop the names and the file that a change with an unknown outcome may have affected.

@@ -3,19 +3,20 @@
 
 use crate::backend::Backend;
 use crate::cache::access::Access;
-use crate::protocol::attr::{self, GENERATION, TTL, listed_ttl, queried_ttl};
+use crate::protocol::attr::{self, GENERATION, TTL, queried_ttl};
 use crate::protocol::reply::{Refuse, inode, written};
 use crate::protocol::translate::{
     bytes, caller, create, creator, fallocate_how, ino, rename_how, seek, set_xattr_how, sized, type_bits, uid,
 };
 use crate::protocol::xattr;
 use crate::protocol::{class, errno};
+use crate::readers::{Readers, Sender, Turn};
 use crate::requests::directories::{self, BufferSpace};
 use crate::requests::dispatcher::Dispatcher;
 use crate::traffic::{self, TimedWrite};
 use bytes::Bytes;
 use fuser::{
-    CopyFileRangeFlags, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, InitFlags,
+    CopyFileRangeFlags, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, Forget, INodeNo, InitFlags,
     IoctlFlags, KernelConfig, LockOwner, Mode, OpenFlags, Owner, PollEvents, PollNotifier, RenameFlags, ReplyAttr,
     ReplyBmap, ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
     ReplyIoctl, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request,
@@ -29,6 +30,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use tracing::warn;
 
 /// The most background requests (read-ahead and write-back of mappings) that the kernel may have in flight.
@@ -38,6 +40,12 @@ const MAX_BACKGROUND: u16 = 64;
 /// with attributes.
 const PAGE: usize = 128;
 const PAGE_PLUS: usize = 32;
+
+/// A larger read or write takes longer than waking another thread.
+const BULK_FROM: usize = 64 << 10;
+
+/// Every file has this unlisted attribute, which counts the requests of the mount for benchmarks and tests.
+const REQUESTS: &str = "holdfast.requests";
 
 /// The page sizes of PostgreSQL and MariaDB.
 const DATABASE_PAGES: [usize; 2] = [8 << 10, 16 << 10];
@@ -56,11 +64,24 @@ const WANTED: &[InitFlags] = &[
 
 pub(crate) struct ActiveFilesystem<B> {
     dispatcher: Arc<Dispatcher<B>>,
+    readers: Arc<Readers>,
 }
 
 impl<B: Backend> ActiveFilesystem<B> {
-    pub(crate) fn new(dispatcher: Arc<Dispatcher<B>>) -> Self {
-        Self { dispatcher }
+    pub(crate) fn new(dispatcher: Arc<Dispatcher<B>>, readers: Arc<Readers>) -> Self {
+        Self { dispatcher, readers }
+    }
+
+    fn turn(&self, req: &Request) -> Turn<'_> {
+        self.turn_for(req, 0)
+    }
+
+    /// Begins the work on a request that moves this many bytes.
+    fn turn_for(&self, req: &Request, len: usize) -> Turn<'_> {
+        self.readers.begin(match len > BULK_FROM {
+            true => Sender::Bulk,
+            false => Sender::Thread(req.pid()),
+        })
     }
 
     /// Submits a change whose reply carries no data, unless the request was invalid.
@@ -109,7 +130,8 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         Ok(())
     }
 
-    fn lookup(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let _turn = self.turn(req);
         if name.len() > MAX_NAME {
             return reply.refuse(Refusal::NameTooLong.into());
         }
@@ -129,12 +151,23 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
             });
     }
 
-    fn forget(&self, _req: &Request, number: INodeNo, _nlookup: u64) {
+    fn forget(&self, req: &Request, number: INodeNo, _nlookup: u64) {
+        let _turn = self.turn(req);
         self.dispatcher.forget(ino(number));
     }
 
-    fn getattr(&self, _req: &Request, number: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
+    fn batch_forget(&self, req: &Request, nodes: &[Forget]) {
+        let _turn = self.turn(req);
+        nodes.iter().for_each(|node| self.dispatcher.forget(ino(node.ino())));
+    }
+
+    fn getattr(&self, req: &Request, number: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        let _turn = self.turn(req);
         let ino = ino(number);
+        // The kernel names a handle only if it needs the size, as for a seek to the end.
+        if fh.is_some() {
+            self.dispatcher.keep_known_size(ino);
+        }
         self.dispatcher.query(
             reply,
             move |dispatcher| dispatcher.attr(ino),
@@ -143,7 +176,8 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     }
 
     /// Replies with the attributes of `getattr` and the file's creation time.
-    fn statx(&self, _req: &Request, number: INodeNo, _fh: Option<FileHandle>, _mask: StatxMask, reply: ReplyStatx) {
+    fn statx(&self, req: &Request, number: INodeNo, _fh: Option<FileHandle>, _mask: StatxMask, reply: ReplyStatx) {
+        let _turn = self.turn(req);
         let ino = ino(number);
         let respond = |_: &Arc<Dispatcher<B>>, attr: FileAttr, reply: ReplyStatx| {
             let btime = Some(attr.crtime);
@@ -155,13 +189,14 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
 
     fn setattr(
         &self,
-        _req: &Request,
+        req: &Request,
         number: INodeNo,
         changes: fuser::SetAttr,
         _fh: Option<FileHandle>,
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let _turn = self.turn(req);
         let fuser::SetAttr {
             uid,
             gid,
@@ -188,7 +223,8 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         self.dispatcher.set_attributes(reply, ino(number), set);
     }
 
-    fn readlink(&self, _req: &Request, number: INodeNo, reply: ReplyData) {
+    fn readlink(&self, req: &Request, number: INodeNo, reply: ReplyData) {
+        let _turn = self.turn(req);
         let ino = ino(number);
         let find = move |dispatcher: &Arc<Dispatcher<B>>| {
             let inode = dispatcher.backend.getattr(ino)?;
@@ -215,6 +251,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
+        let _turn = self.turn(req);
         let mode = type_bits(kind) | u32::from(mode.bits());
         let op = create(creator(req, umask), parent, name, mode, rdev, Bytes::new());
         self.dispatcher.change_entry(reply, op);
@@ -231,6 +268,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
+        let _turn = self.turn(req);
         let (caller, name, mode) = (creator(req, umask), bytes(name), libc::S_IFDIR | u32::from(mode.bits()));
         let parent = ino(parent);
         let rules = self.dispatcher.options.classes.get();
@@ -259,6 +297,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let _turn = self.turn(req);
         let op = Op::Unlink {
             parent: ino(parent),
             name: bytes(name),
@@ -268,6 +307,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let _turn = self.turn(req);
         let op = Op::Rmdir {
             parent: ino(parent),
             name: bytes(name),
@@ -286,6 +326,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
+        let _turn = self.turn(req);
         let target = bytes(target.as_os_str());
         let op = create(caller(req), parent, name, libc::S_IFLNK | 0o777, 0, target);
         self.dispatcher.change_entry(reply, op);
@@ -302,6 +343,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
+        let _turn = self.turn(req);
         let op = rename_how(flags).map(|how| Op::Rename {
             from: ino(parent),
             from_name: bytes(name),
@@ -313,7 +355,8 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         self.change_or_refuse(reply, op);
     }
 
-    fn link(&self, _req: &Request, number: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
+    fn link(&self, req: &Request, number: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
+        let _turn = self.turn(req);
         let op = Op::Link {
             ino: ino(number),
             parent: ino(newparent),
@@ -322,7 +365,8 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         self.dispatcher.change_entry(reply, op);
     }
 
-    fn open(&self, _req: &Request, number: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
+    fn open(&self, req: &Request, number: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
+        let _turn = self.turn(req);
         let (ino, access) = (ino(number), Access::from_flags(flags.0));
         let find = move |dispatcher: &Arc<Dispatcher<B>>| {
             let class = || dispatcher.backend.getattr(ino).ok().map(|inode| inode.class);
@@ -346,7 +390,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
 
     fn release(
         &self,
-        _req: &Request,
+        req: &Request,
         number: INodeNo,
         fh: FileHandle,
         _flags: OpenFlags,
@@ -354,6 +398,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
+        let _turn = self.turn(req);
         // No program waits for a release.
         reply.ok();
         self.dispatcher.released(ino(number), Access::from_handle(fh));
@@ -372,6 +417,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
+        let _turn = self.turn(req);
         let mode = libc::S_IFREG | u32::from(mode.bits());
         let op = create(creator(req, umask), parent, name, mode, 0, Bytes::new());
         self.created(reply, op, flags);
@@ -389,6 +435,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
+        let _turn = self.turn(req);
         let op = Op::CreateUnnamed {
             parent: ino(parent),
             mode: libc::S_IFREG | u32::from(mode.bits()),
@@ -399,7 +446,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
 
     fn read(
         &self,
-        _req: &Request,
+        req: &Request,
         number: INodeNo,
         _fh: FileHandle,
         offset: u64,
@@ -408,6 +455,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        let _turn = self.turn_for(req, size as usize);
         self.dispatcher.read(reply, ino(number), offset, size as usize);
     }
 
@@ -423,6 +471,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let _turn = self.turn_for(req, data.len());
         let reply = TimedWrite::begin(reply, (req.pid() != 0 && offset > 0).then(|| (req.pid(), ino(number))));
         if DATABASE_PAGES.contains(&data.len()) && offset.is_multiple_of(data.len() as u64) {
             traffic::count_scan();
@@ -455,6 +504,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         if is_write_back {
             self.dispatcher.write_back(wait, reply, op, ino, respond);
         } else {
+            self.dispatcher.last_written.store(ino.0, Relaxed);
             self.dispatcher.write_cached(wait, reply, op, (ino, pages), respond);
         }
     }
@@ -462,6 +512,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     /// Handles a close. No write error is left to report, because every write had its own reply. The kernel itself
     /// reports a failed write-back of a mapping at the close.
     fn flush(&self, req: &Request, number: INodeNo, fh: FileHandle, _lock_owner: LockOwner, reply: ReplyEmpty) {
+        let _turn = self.turn(req);
         if Access::from_handle(fh).writes() {
             self.dispatcher.flush(reply, ino(number), req.pid());
         } else {
@@ -471,33 +522,40 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         }
     }
 
-    fn fsync(&self, _req: &Request, number: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+    fn fsync(&self, req: &Request, number: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        let _turn = self.turn(req);
         self.dispatcher.sync(self.dispatcher.deadline_ms(), reply, ino(number));
     }
 
-    fn fsyncdir(&self, _req: &Request, number: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+    fn fsyncdir(&self, req: &Request, number: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        let _turn = self.turn(req);
         self.dispatcher.sync(self.dispatcher.deadline_ms(), reply, ino(number));
     }
 
-    fn syncfs(&self, _req: &Request, _root: INodeNo, reply: ReplyEmpty) {
+    fn syncfs(&self, req: &Request, _root: INodeNo, reply: ReplyEmpty) {
+        let _turn = self.turn(req);
         self.dispatcher
             .when_committed(Scope::All, self.dispatcher.deadline_ms(), reply);
     }
 
-    fn opendir(&self, _req: &Request, _ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        let handle = self.dispatcher.listings.open();
-        let deadline_ms = self.dispatcher.deadline_ms();
-        self.dispatcher.answer(deadline_ms, reply, Ok(()), move |(), reply| {
-            reply.opened(handle, FopenFlags::empty());
+    fn opendir(&self, req: &Request, dir: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        let _turn = self.turn(req);
+        let dir = ino(dir);
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| dispatcher.backend.getattr(dir);
+        self.dispatcher.query(reply, find, move |dispatcher, inode, reply| {
+            let (handle, flags) = dispatcher.listings.open(dir, &inode);
+            reply.opened(handle, flags);
         });
     }
 
-    fn releasedir(&self, _req: &Request, _ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {
-        self.dispatcher.listings.close(fh);
+    fn releasedir(&self, req: &Request, dir: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {
+        let _turn = self.turn(req);
+        self.dispatcher.listings.close(ino(dir), fh);
         reply.ok();
     }
 
-    fn readdir(&self, _req: &Request, dir: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
+    fn readdir(&self, req: &Request, dir: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
+        let _turn = self.turn(req);
         let (dir, mut space) = (ino(dir), BufferSpace::plain(reply.remaining_capacity()));
         let find = move |dispatcher: &Arc<Dispatcher<B>>| {
             let end = dispatcher.listing_end(dir, fh, offset)?;
@@ -522,7 +580,8 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         });
     }
 
-    fn readdirplus(&self, _req: &Request, dir: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus) {
+    fn readdirplus(&self, req: &Request, dir: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus) {
+        let _turn = self.turn(req);
         let (dir, mut space) = (ino(dir), BufferSpace::with_attributes(reply.remaining_capacity()));
         let find = move |dispatcher: &Arc<Dispatcher<B>>| {
             let end = dispatcher.listing_end(dir, fh, offset)?;
@@ -548,7 +607,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
             }
             for (attr, entry) in found {
                 let name = OsStr::from_bytes(&entry.name);
-                let ttl = dispatcher.open_files.deletions.name_ttl(entry.ino, listed_ttl(&attr));
+                let ttl = dispatcher.open_files.deletions.name_ttl(entry.ino, queried_ttl(&attr));
                 if reply.add(entry.offset, name, &ttl, &attr, GENERATION) {
                     break;
                 }
@@ -557,7 +616,8 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         });
     }
 
-    fn statfs(&self, _req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
+    fn statfs(&self, req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
+        let _turn = self.turn(req);
         let find = |dispatcher: &Arc<Dispatcher<B>>| dispatcher.backend.space();
         self.dispatcher.query(reply, find, |_, space, reply| {
             crate::protocol::reply::with_space(reply, space);
@@ -575,6 +635,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
+        let _turn = self.turn(req);
         let op = match class::Attribute::named(name.as_bytes()) {
             // Every file already has a class.
             Some(_) if flags.contains(XattrFlags::XATTR_CREATE) => Err(Refusal::Exists.into()),
@@ -592,7 +653,11 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         self.change_or_refuse(reply, op);
     }
 
-    fn getxattr(&self, _req: &Request, number: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+    fn getxattr(&self, req: &Request, number: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let _turn = self.turn(req);
+        if name == REQUESTS {
+            return sized(reply, self.readers.requests().to_string().as_bytes(), size);
+        }
         let (ino, own) = (ino(number), class::Attribute::named(name.as_bytes()));
         // The kernel asks for an unsupported attribute before the first write to each file. That needs no read from the
         // store.
@@ -611,6 +676,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     }
 
     fn listxattr(&self, req: &Request, number: INodeNo, size: u32, reply: ReplyXattr) {
+        let _turn = self.turn(req);
         let (ino, privileged) = (ino(number), uid(req) == 0);
         let find = move |dispatcher: &Arc<Dispatcher<B>>| Ok(xattr::list(&dispatcher.backend.xattrs(ino)?, privileged));
         self.dispatcher
@@ -618,6 +684,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     }
 
     fn removexattr(&self, req: &Request, number: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let _turn = self.turn(req);
         let op = match class::Attribute::named(name.as_bytes()) {
             Some(own) => own.set(uid(req), ino(number), None),
             None => xattr::supported(name.as_bytes()).map(|()| Op::RemoveXattr {
@@ -638,6 +705,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
+        let _turn = self.turn(req);
         let how = match fallocate_how(mode) {
             Ok(how) => how,
             Err(failure) => return reply.refuse(failure),
@@ -659,7 +727,8 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         }
     }
 
-    fn lseek(&self, _req: &Request, number: INodeNo, _fh: FileHandle, offset: u64, whence: Whence, reply: ReplyLseek) {
+    fn lseek(&self, req: &Request, number: INodeNo, _fh: FileHandle, offset: u64, whence: Whence, reply: ReplyLseek) {
+        let _turn = self.turn(req);
         let ino = ino(number);
         let find = move |dispatcher: &Arc<Dispatcher<B>>| seek(&*dispatcher.backend, ino, offset, whence);
         self.dispatcher.query(reply, find, |_, found, reply| match found {

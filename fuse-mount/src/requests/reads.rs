@@ -9,7 +9,8 @@ use fuser::{FileAttr, ReplyData};
 use holdfast_replicator::write::request::Failure;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::types::Ino;
-use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 
 impl<B: Backend> Dispatcher<B> {
     /// Reads bytes of a file. Corrupt blocks are first repaired from a peer.
@@ -48,6 +49,21 @@ impl<B: Backend> Dispatcher<B> {
                 });
             }
         });
+    }
+
+    /// Spares a request when a program extends a file page by page and asks for its size in between, as PostgreSQL does.
+    ///
+    /// Whenever the kernel stores attributes, it asks for `security.capability` again before the next write. It ignores
+    /// those that follow an invalidation, and then uses the size that it knows from its own writes.
+    pub(crate) fn keep_known_size(&self, ino: Ino) {
+        let follows_write = self.last_written.compare_exchange(ino.0, 0, Relaxed, Relaxed).is_ok();
+        if follows_write
+            && !self.open_files.is_size_stale(ino)
+            && let Some(kernel) = self.kernel.get().and_then(Weak::upgrade)
+        {
+            // After a failure, the kernel only asks once more.
+            let _ = kernel.invalidate_attributes(ino);
+        }
     }
 
     pub(crate) fn attr(&self, ino: Ino) -> Result<FileAttr, Failure> {

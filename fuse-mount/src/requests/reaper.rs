@@ -125,6 +125,9 @@ impl<B: Backend> Dispatcher<B> {
         if self.orphans.has(ino) {
             // Sending fails only when the mount has ended.
             let _ = self.forgotten.send(ino);
+        } else {
+            // The kernel is short of memory. A walk through cached listings would look up each file that it has dropped.
+            self.listings.drop_cached();
         }
     }
 

@@ -3,6 +3,7 @@
 use crate::backend::Backend;
 use crate::protocol::reply::{Refuse, written};
 use crate::requests::dispatcher::Dispatcher;
+use crate::requests::stale_attributes::Stale;
 use crate::traffic::TimedWrite;
 use bytes::Bytes;
 use holdfast_replicator::write::request::{Failure, Wait};
@@ -26,7 +27,10 @@ impl<B: Backend> Dispatcher<B> {
             wait,
             reply,
             op,
-            respond,
+            move |dispatcher, outcome, reply| {
+                dispatcher.note_stale(Stale::Inode(ino));
+                respond(dispatcher, outcome, reply);
+            },
             move |dispatcher, failure, invalidation, reply| {
                 // Record the loss before replying, so that the next `fsync` fails.
                 dispatcher.open_files.record_loss(ino);

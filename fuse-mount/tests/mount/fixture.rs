@@ -34,9 +34,19 @@ impl Fixture {
             mounted: None,
             directory: directory(),
         };
-        let mounted = Mounted::active(&fixture.path("."), Arc::new(fixture.backend.clone()), options);
-        fixture.mounted = Some(mounted.expect("these tests need root and /dev/fuse"));
+        fixture.mount(options);
         fixture
+    }
+
+    fn mount(&mut self, options: Options) {
+        let mounted = Mounted::active(&self.path("."), Arc::new(self.backend.clone()), options);
+        self.mounted = Some(mounted.expect("these tests need root and /dev/fuse"));
+    }
+
+    /// Mounts the same store anew, with empty caches.
+    pub(crate) fn fail_over(&mut self) {
+        self.mounted.take().unwrap().end();
+        self.mount(Options::default());
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

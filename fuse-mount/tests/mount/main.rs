@@ -5,6 +5,7 @@
 
 mod attributes;
 mod classes;
+mod coherence;
 mod data;
 mod deletions;
 mod directories;
@@ -14,6 +15,7 @@ mod life;
 mod memory;
 mod names;
 mod page_cache;
+mod requests;
 #[path = "../../../tests/skip.rs"]
 mod skip;
 mod standby;

@@ -153,6 +153,11 @@ impl Memory {
         self.state().reaps.clone()
     }
 
+    /// Ends the suspension, but the replies that are held wait for `resume`.
+    pub(crate) fn answer_later_requests(&self) {
+        self.state().suspended = false;
+    }
+
     pub(crate) fn resume(&self) {
         let mut state = self.state();
         state.suspended = false;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::figures::Figure;
+use super::requests::counted;
 use super::usage::with_idle_share;
 use crate::clock::{now, wait_for};
 use crate::process::run_ok;
@@ -93,9 +94,9 @@ impl Server {
     }
 
     /// Returns the time from the start to the first commit.
-    pub(super) fn recover(self) -> Result<Duration> {
+    pub(super) fn recover(self, settings: &str) -> Result<Duration> {
         let began = now();
-        self.start(GROWN_SETTINGS)?;
+        self.start(&format!("{GROWN_SETTINGS} {settings}"))?;
         self.query("INSERT INTO pgbench_history DEFAULT VALUES")?;
         Ok(began.elapsed())
     }
@@ -120,20 +121,28 @@ impl Server {
     }
 
     fn measure(&self, length: Duration) -> Result<Vec<Figure>> {
-        let began = now();
-        let row = "pgbench -i -s 10";
-        let (_, idle) = with_idle_share(row, || self.client("pgbench", &["-q", "-i", "-s", SCALE, "postgres"]))?;
-        let mut figures = vec![Figure::less(row, "s", began.elapsed().as_secs_f64()), idle];
+        let mut figures = Vec::new();
+        let mut idle_shares = Vec::new();
+        figures.extend(counted(&self.data, || {
+            let (row, began) = ("pgbench -i -s 10", now());
+            let fill = || self.client("pgbench", &["-q", "-i", "-s", SCALE, "postgres"]);
+            idle_shares.push(with_idle_share(row, fill)?.1);
+            Ok((Figure::less(row, "s", began.elapsed().as_secs_f64()), 1.0))
+        })?);
         let seconds = length.as_secs().max(1).to_string();
         for (clients, threads, row) in [("1", "1", "pgbench, 1 client"), ("8", "2", "pgbench, 8 clients")] {
             let arguments = ["-n", "-c", clients, "-j", threads, "-T", &seconds, "postgres"];
-            let (said, idle) = with_idle_share(row, || self.client("pgbench", &arguments))?;
-            let rate = said
-                .lines()
-                .find_map(|line| line.strip_prefix("tps = ")?.split_whitespace().next());
-            let rate = rate.with_context(|| format!("pgbench gave no rate: {said}"))?;
-            figures.extend([Figure::more(row, "TPS", rate.parse()?), idle]);
+            figures.extend(counted(&self.data, || {
+                let (said, idle) = with_idle_share(row, || self.client("pgbench", &arguments))?;
+                idle_shares.push(idle);
+                let rate = said
+                    .lines()
+                    .find_map(|line| line.strip_prefix("tps = ")?.split_whitespace().next());
+                let rate: f64 = rate.with_context(|| format!("pgbench gave no rate: {said}"))?.parse()?;
+                Ok((Figure::more(row, "TPS", rate), rate * length.as_secs().max(1) as f64))
+            })?);
         }
+        figures.extend(idle_shares);
         Ok(figures)
     }
 }

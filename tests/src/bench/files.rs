@@ -14,6 +14,7 @@ use rand::RngExt as _;
 use rustix::fs::{XattrFlags, setxattr};
 
 use super::figures::{Figure, Laps, megabytes, rate};
+use super::requests::counted;
 use crate::clock::{Deadline, now, pause};
 use crate::process::run_ok;
 
@@ -37,6 +38,7 @@ pub const TOGETHER_ROW: &str = "4 KiB append + fdatasync, 16 clients";
 pub const RECORD_ROW: &str = "200 recordings, 3200-byte writes";
 pub(super) const RECORD_DEFAULT_ROW: &str = "200 recordings, class default";
 pub(super) const WRITE_BEHIND_ROW: &str = "200 recordings, write-behind";
+pub(super) const STREAM_ROW: &str = "stream: write + fsync";
 pub const TOGETHER: usize = 16;
 
 pub(super) fn noise(len: usize) -> Vec<u8> {
@@ -124,21 +126,39 @@ pub fn stream(dir: &Path) -> Result<Vec<Figure>> {
     stream_of(dir, STREAM_MIB)
 }
 
-pub(super) fn stream_of(dir: &Path, mib: usize) -> Result<Vec<Figure>> {
-    let path = dir.join("stream");
-    let (mut file, mut block) = (create(&path)?, noise(1 << 20));
-    let bytes = (mib * block.len()) as u64;
+/// Writes and syncs a new file, and returns its rate in MB/s.
+fn write_stream(path: &Path, mib: usize) -> Result<f64> {
+    let (mut file, block) = (create(path)?, noise(1 << 20));
     let began = now();
     for _ in 0..mib {
         file.write_all(&block)?;
     }
     file.sync_all()?;
-    let mut figures = vec![Figure::more(
-        "stream: write + fsync",
+    Ok(megabytes((mib * block.len()) as u64, began.elapsed()))
+}
+
+/// Writes three streams at once, as three nodes on one disk must. Returns the rate of the slowest.
+pub(super) fn three_streams(dir: &Path, mib: usize) -> Result<Figure> {
+    let rates = std::thread::scope(|scope| {
+        let writers = ["1", "2", "3"].map(|name| scope.spawn(move || write_stream(&dir.join(name), mib)));
+        let rates = writers
+            .into_iter()
+            .map(|writer| writer.join().expect("it does not panic"));
+        rates.collect::<Result<Vec<f64>>>()
+    })?;
+    Ok(Figure::more(
+        STREAM_ROW,
         "MB/s",
-        megabytes(bytes, began.elapsed()),
-    )];
-    drop(file);
+        rates.into_iter().fold(f64::MAX, f64::min),
+    ))
+}
+
+pub(super) fn stream_of(dir: &Path, mib: usize) -> Result<Vec<Figure>> {
+    let path = dir.join("stream");
+    let mut block = vec![0; 1 << 20];
+    let bytes = (mib * block.len()) as u64;
+    let write = || Ok((Figure::more(STREAM_ROW, "MB/s", write_stream(&path, mib)?), mib as f64));
+    let mut figures = counted(dir, write)?;
     drop_caches()?;
     for row in ["stream: read, cold", "stream: read, warm"] {
         let (mut file, began) = (File::open(&path)?, now());

@@ -13,16 +13,21 @@ use super::database::Server;
 use super::figures::Figure;
 use super::files::{drop_caches, set_class};
 use super::report::{HOLDFAST, LOCAL, Report};
+use super::requests::counted;
 use crate::clock::{now, wait_for};
 use crate::lab::{Lab, LabOptions};
 use crate::process::run_ok;
 
 pub(super) const PERMISSIONS_ROW: &str = "chown -R and chmod -R, per unchanged file";
 pub(super) const RECOVERY_ROW: &str = "PostgreSQL, 750 MB: first commit after a crash";
-/// The rows of the recovery with PostgreSQL's settings for each. The second has the Kamailio profile's bound.
+pub(super) const PROFILE_RECOVERY_ROW: &str = "the same with the Kamailio profile's settings";
+/// The rows of the recovery, with PostgreSQL's settings for each.
 const RECOVERIES: [(&str, &str); 2] = [
     (RECOVERY_ROW, ""),
-    ("the same with max_wal_size = 64MB", "-c max_wal_size=64MB"),
+    (
+        PROFILE_RECOVERY_ROW,
+        "-c max_wal_size=64MB -c recovery_init_sync_method=syncfs -c recovery_prefetch=off",
+    ),
 ];
 pub(super) const BENCH_FILES: usize = 30_000;
 const SITE_FILES: usize = 300_000;
@@ -65,10 +70,23 @@ pub(super) fn permissions(dir: &Path, files: usize) -> Result<Vec<Figure>> {
 }
 
 /// Starts the database below `top` with cold caches.
-fn recover(row: &'static str, top: &Path) -> Result<Figure> {
+fn recover((row, settings): (&'static str, &str), top: &Path) -> Result<Figure> {
     drop_caches()?;
-    let recovery = Server::new(&top.join("database"))?.recover()?;
+    let recovery = Server::new(&top.join("database"))?.recover(settings)?;
     Ok(Figure::less(row, "s", recovery.as_secs_f64()))
+}
+
+/// Measures each recovery in place. `report` does so after a failover.
+pub(super) fn recoveries(top: &Path) -> Result<Vec<Figure>> {
+    let dir = top.join("database");
+    fs::create_dir(&dir)?;
+    Server::new(&dir)?.create_grown()?;
+    let mut figures = Vec::new();
+    for recovery @ (_, settings) in RECOVERIES {
+        Server::new(&dir)?.crash_after_load(settings)?;
+        figures.extend(counted(top, || Ok((recover(recovery, top)?, 1.0)))?);
+    }
+    Ok(figures)
 }
 
 /// Measures the start of a grown site in a new lab in `dir`, and prints the table.
@@ -116,10 +134,10 @@ fn start_after_crash(lab: &Lab, runs: u32, progress: &dyn Fn(&str)) -> Result<St
             ));
             report.add(place, figure);
         };
-        for (row, settings) in RECOVERIES {
+        for recovery @ (_, settings) in RECOVERIES {
             lab.wait_all_up_to_date(LIMIT)?;
             Server::new(&local.path().join("database"))?.crash_after_load(settings)?;
-            add(LOCAL, recover(row, local.path())?);
+            add(LOCAL, recover(recovery, local.path())?);
 
             Server::new(&active.mnt().join("database"))?.crash_after_load(settings)?;
             let (failed, began) = (active, now());
@@ -133,7 +151,7 @@ fn start_after_crash(lab: &Lab, runs: u32, progress: &dyn Fn(&str)) -> Result<St
                 HOLDFAST,
                 Figure::less("failover until the mount serves", "s", mounted_s),
             );
-            add(HOLDFAST, recover(row, &active.mnt())?);
+            add(HOLDFAST, recover(recovery, &active.mnt())?);
             failed.start()?;
         }
         lab.wait_all_up_to_date(LIMIT)?;

@@ -2,6 +2,7 @@
 //! and also measure the lowest possible cost of a replicated write (`floor`). Only ratios within one run are
 //! meaningful.
 
+mod applications;
 mod aside;
 mod budget;
 pub mod builds;
@@ -17,6 +18,7 @@ mod growth;
 pub mod many;
 mod paced;
 pub mod report;
+mod requests;
 pub mod run;
 mod targets;
 mod usage;

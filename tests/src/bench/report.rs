@@ -17,6 +17,8 @@ pub struct Report {
 }
 
 pub const LOCAL: &str = "local disk";
+pub(super) const JOURNALLED: &str = "ext4, journal";
+pub(super) const THREE_COPIES: &str = "three copies";
 pub const GLUSTER: &str = "GlusterFS";
 pub(super) const POSTGRESQL: &str = "own replication";
 pub const FLOOR: &str = "floor";
@@ -88,6 +90,8 @@ impl Report {
         let is_measured = |place: &&str| self.values.keys().any(|(_, known)| known == place);
         let places = [
             LOCAL,
+            JOURNALLED,
+            THREE_COPIES,
             GLUSTER,
             POSTGRESQL,
             FLOOR,
@@ -169,7 +173,7 @@ mod tests {
         );
         let table = report.table();
         assert!(
-            table.contains("| 0.5 × own replication (measured 0.25 ×), missed |"),
+            table.contains("| 0.4 × own replication (measured 0.25 ×), missed |"),
             "{table}"
         );
         assert!(table.contains("| 1 × other build (measured 4.50 ×) |"), "{table}");

@@ -9,8 +9,10 @@ use clap::ValueEnum;
 
 use super::figures::Figure;
 use super::gluster::{self, Gluster};
-use super::report::{FLOOR, FUSE, GLUSTER, HOLDFAST, LOCAL, OTHER, POSTGRESQL, REPLICATED_FLOOR, Report};
-use super::{budget, database, files, floor, grown, growth, paced, usage, variants, write_behind};
+use super::report::{
+    FLOOR, FUSE, GLUSTER, HOLDFAST, JOURNALLED, LOCAL, OTHER, POSTGRESQL, REPLICATED_FLOOR, Report, THREE_COPIES,
+};
+use super::{applications, budget, database, files, floor, grown, growth, paced, usage, variants, write_behind};
 use crate::lab::{Lab, LabOptions, Node, delay};
 
 const LOG_MIB: u64 = 1024;
@@ -36,6 +38,14 @@ pub enum Load {
     /// 200 recordings with `write_behind = true`.
     WriteBehind,
     Postgresql,
+    /// PostgreSQL's start after a crash, with cold caches.
+    Recovery,
+    /// `ls -lR` of recordings.
+    Listing,
+    /// The files that a PHP application includes.
+    Includes,
+    /// Commits of Asterisk's SQLite database.
+    Astdb,
     /// Processor time and context switches per write, by thread and by node.
     Budget,
     /// Synced appends, recordings and PostgreSQL with a round trip of about 1 ms between the nodes.
@@ -104,6 +114,10 @@ impl Load {
             Self::Paced => paced::record("", dir, length),
             Self::PacedWriteBehind => paced::record("write-behind, ", dir, length),
             Self::Postgresql => database::postgresql(dir, length),
+            Self::Recovery => grown::recoveries(dir),
+            Self::Listing => applications::listing(dir, applications::LISTED_FILES / divisor),
+            Self::Includes => applications::includes(dir, applications::INCLUDES / divisor),
+            Self::Astdb => applications::astdb(dir),
             Self::Budget
             | Self::Delay
             | Self::Remote
@@ -145,8 +159,9 @@ impl Load {
             | Self::Permissions
             | Self::Paced
             | Self::PacedWriteBehind
+            | Self::Listing
             | Self::Distant => Some("recordings"),
-            Self::Postgresql => Some("database"),
+            Self::Postgresql | Self::Recovery => Some("database"),
             _ => None,
         }
     }
@@ -283,8 +298,17 @@ fn compare(dir: &Path, lab: &Lab, settings: &Settings, report: &mut Report) -> R
                     report,
                 );
             }
-            // GlusterFS needs minutes just to create the files of these two workloads.
-            let is_skipped = |place| place == GLUSTER && matches!(load, Load::Permissions | Load::Paced);
+            if *load == Load::Astdb && wants(Place::Local) {
+                let journalled = |dir: &Path| applications::with_journal(dir, applications::astdb);
+                add_all(JOURNALLED, in_directory(*load, &local, false, journalled)?, report);
+            }
+            if *load == Load::Stream && wants(Place::Local) {
+                let copies = |dir: &Path| files::three_streams(dir, files::STREAM_MIB / settings.divisor);
+                add(THREE_COPIES, in_directory(*load, &local, false, copies)?, report);
+            }
+            // GlusterFS needs minutes just to create the files of these workloads.
+            let is_skipped =
+                |place| place == GLUSTER && matches!(load, Load::Permissions | Load::Paced | Load::Recovery);
             for (place, root) in places.iter().filter(|it| load.runs_anywhere() && !is_skipped(it.0)) {
                 let figures = in_directory(*load, root, false, |dir| {
                     load.run(dir, settings.length, settings.divisor)

@@ -1,0 +1,186 @@
+//! Compares the kernel's cached listings and attributes with what is stored.
+
+use crate::fixture::{Fixture, eventually};
+use holdfast_fuse_mount::Backend;
+use holdfast_replicator::write::request::Wait;
+use holdfast_storage::plan::op::{Caller, Op, Step};
+use holdfast_storage::types::Ino;
+use rand::rngs::StdRng;
+use rand::seq::IteratorRandom;
+use rand::{RngExt, SeedableRng};
+use rustix::fs::{AtFlags, CWD, RawDir, SeekFrom, StatxFlags, XattrFlags, seek, setxattr, statx};
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::mem::MaybeUninit;
+use std::os::unix::fs::MetadataExt;
+
+type Names = BTreeSet<String>;
+
+/// An open directory, with what POSIX demands of it since it was opened or rewound.
+struct Reader {
+    handle: File,
+    must_show: Names,
+    may_show: Names,
+    /// Each name that was shown, with the position after it.
+    shown: Vec<(String, u64)>,
+}
+
+impl Reader {
+    fn new(handle: File, names: &Names) -> Self {
+        seek(&handle, SeekFrom::Start(0)).unwrap();
+        Self {
+            handle,
+            must_show: names.clone(),
+            may_show: names.clone(),
+            shown: Vec::new(),
+        }
+    }
+
+    /// Makes one system call, and returns false at the end.
+    fn read(&mut self) -> bool {
+        let mut buffer = [MaybeUninit::uninit(); 2048];
+        let mut entries = RawDir::new(&self.handle, &mut buffer);
+        while let Some(entry) = entries.next() {
+            let entry = entry.unwrap();
+            let name = entry.file_name().to_str().unwrap().to_owned();
+            if !name.starts_with('.') {
+                assert!(self.may_show.contains(&name), "stale: {name}");
+                assert!(self.shown.iter().all(|(shown, _)| *shown != name), "twice: {name}");
+                self.shown.push((name, entry.next_entry_cookie()));
+            }
+            if entries.is_buffer_empty() {
+                return true;
+            }
+        }
+        let shown: Names = self.shown.iter().map(|(name, _)| name.clone()).collect();
+        assert_eq!(self.must_show.difference(&shown).next(), None, "missing");
+        false
+    }
+}
+
+/// Deletes a file behind the kernel's back, as retention does.
+fn delete_in_daemon(fs: &Fixture, name: &str) {
+    let op = Op::Unlink {
+        parent: Ino::ROOT,
+        name: name.to_owned().into(),
+        caller: Caller {
+            uid: 0,
+            gid: 0,
+            umask: 0,
+        },
+    };
+    let recordings = fs.mounted.as_ref().unwrap().recordings().unwrap();
+    recordings.commit(vec![Step::Op(op)], Wait::Committed).unwrap();
+}
+
+fn run_listings(seed: u64) {
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut fs = Fixture::new();
+    let mut unused = (0..).map(|number| format!("{number:x<200}"));
+    let mut names: Names = unused.by_ref().take(60).collect();
+    names.iter().for_each(|name| fs::write(fs.path(name), "").unwrap());
+    let mut readers: Vec<Reader> = Vec::new();
+    for _ in 0..1500 {
+        let old = names.iter().choose(&mut random).unwrap().clone();
+        let new = unused.next().unwrap();
+        let chosen = (0..readers.len()).choose(&mut random);
+        match (random.random_range(0..100), chosen) {
+            (0..4, _) => {
+                fs::write(fs.path(&new), "").unwrap();
+                names.insert(new);
+            }
+            (4..6, _) if names.len() > 1 => fs::remove_file(fs.path(&names.take(&old).unwrap())).unwrap(),
+            (6..9, _) => {
+                fs::rename(fs.path(&names.take(&old).unwrap()), fs.path(&new)).unwrap();
+                names.insert(new);
+            }
+            (9..11, _) if names.len() > 1 => {
+                delete_in_daemon(&fs, &names.take(&old).unwrap());
+                // Only a handle that is open already depends on the invalidation.
+                if chosen.is_some() {
+                    let recordings = fs.mounted.as_ref().unwrap().recordings().unwrap();
+                    recordings.invalidate_directory(Ino::ROOT);
+                }
+            }
+            (11, _) if random.random_ratio(1, 4) => {
+                readers.clear();
+                fs.fail_over();
+            }
+            (12..24, Some(at)) => drop(readers.swap_remove(at)),
+            (24..28, Some(at)) => {
+                let handle = readers.swap_remove(at).handle;
+                readers.push(Reader::new(handle, &names));
+            }
+            (28..34, Some(at)) if !readers[at].shown.is_empty() => {
+                let reader = &mut readers[at];
+                reader.shown.truncate(random.random_range(1..=reader.shown.len()));
+                seek(&reader.handle, SeekFrom::Start(reader.shown.last().unwrap().1)).unwrap();
+            }
+            (34..50, Some(at)) => while readers[at].read() {},
+            (50..90, Some(at)) => drop(readers[at].read()),
+            _ if readers.len() < 3 => readers.push(Reader::new(File::open(fs.path(".")).unwrap(), &names)),
+            _ => {}
+        }
+        for reader in &mut readers {
+            reader.must_show.retain(|name| names.contains(name));
+            reader.may_show.extend(names.iter().cloned());
+        }
+    }
+}
+
+#[test]
+fn listings_show_what_the_model_demands_through_changes_seeks_and_failovers() {
+    for seed in 0..8 {
+        println!("seed {seed}");
+        run_listings(seed);
+    }
+}
+
+#[test]
+fn a_moved_directory_lists_its_new_parent() {
+    let fs = Fixture::new();
+    fs::create_dir_all(fs.path("old/moved")).unwrap();
+    let parent_of = |name| {
+        let entries = rustix::fs::Dir::new(File::open(fs.path(name)).unwrap()).unwrap();
+        let all: Vec<_> = entries.map(Result::unwrap).collect();
+        all.iter().find(|entry| entry.file_name() == c"..").unwrap().ino()
+    };
+    assert_ne!(parent_of("old/moved"), Ino::ROOT.0);
+    fs::rename(fs.path("old/moved"), fs.path("moved")).unwrap();
+    assert_eq!(parent_of("moved"), Ino::ROOT.0);
+}
+
+#[test]
+fn attributes_that_arrive_after_a_change_do_not_stay() {
+    let changes: [(&str, fn(&Fixture)); 4] = [
+        ("dir", |fs| fs::create_dir(fs.path("dir/new")).unwrap()),
+        ("dir", |fs| fs::remove_file(fs.path("dir/file")).unwrap()),
+        ("dir/file", |fs| {
+            fs::rename(fs.path("dir/file"), fs.path("moved")).unwrap()
+        }),
+        ("dir/file", |fs| {
+            setxattr(fs.path("dir/file"), "user.a", b"b", XattrFlags::empty()).unwrap();
+        }),
+    ];
+    for (queried, change) in changes {
+        let mut fs = Fixture::new();
+        fs::create_dir(fs.path("dir")).unwrap();
+        fs::write(fs.path("dir/file"), "").unwrap();
+        fs.fail_over();
+        let handle = File::open(fs.path(queried)).unwrap();
+        let path = fs.path(queried);
+        fs.backend.suspend();
+        std::thread::scope(|scope| {
+            scope.spawn(|| statx(CWD, &path, AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS).unwrap());
+            eventually("the reply is held", || fs.backend.held() == 1);
+            fs.backend.answer_later_requests();
+            change(&fs);
+            fs.backend.resume();
+        });
+        let stored = fs.backend.getattr(Ino(handle.metadata().unwrap().ino())).unwrap().ctime;
+        eventually("the kernel has the new ctime", || {
+            let cached = handle.metadata().unwrap();
+            (cached.ctime(), cached.ctime_nsec()) == (stored.secs, stored.nanos.into())
+        });
+    }
+}
