@@ -120,7 +120,9 @@ fn a_stand_in_for_fusionpbx_moves_with_its_database_and_its_services() {
     let rename = |from: &str, to: &str| {
         sh(
             n3,
-            &format!("for top in /etc /usr/lib; do mv $top/postgresql/{from} $top/postgresql/{to}; done"),
+            &format!(
+                "for top in /etc /usr/lib; do cd $top/postgresql; mv {from} .old; cp -a .old/. {to}; rm -r .old; done"
+            ),
         )
     };
     let version = sh(n3, "ls /etc/postgresql");
