@@ -39,7 +39,7 @@ const OF_MACHINE: [&str; 7] = [
     "/etc/cron* /etc/incron* /etc/modprobe.d /etc/rc.local /etc/rc0.d /etc/rc1.d /etc/rc2.d /etc/rc3.d /etc/rc4.d
      /etc/rc5.d /etc/rc6.d /etc/rcS.d /etc/sysctl* /etc/systemd /etc/udev /var/spool/cron /var/spool/incron",
     // Packages, and what they generate or may leave out.
-    "/etc/alternatives /etc/apt /etc/dpkg /etc/ld.so.cache /etc/ssl/certs/ca-certificates.crt /usr/lib/locale
+    "/etc/apt /etc/dpkg /etc/ld.so.cache /etc/ssl/certs/ca-certificates.crt /usr/lib/locale
      /usr/share/doc /usr/share/locale /usr/share/man /usr/share/zoneinfo /var/lib/apt /var/lib/dpkg /var/lib/ucf",
     // The state of other services.
     "/var/lib/apache2 /var/lib/containerd /var/lib/dbus /var/lib/docker /var/lib/exim4 /var/lib/logrotate /var/lib/nginx

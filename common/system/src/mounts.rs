@@ -146,14 +146,19 @@ pub fn is_point(path: &Path) -> bool {
 
 /// Returns true if this text of /etc/fstab mounts something at the mount's point during each boot.
 pub fn is_mounted_at_boot(fstab: &str, mount: &Mount) -> bool {
+    points_at_boot(fstab).any(|point| point == mount.point)
+}
+
+/// Returns the points at which this text of /etc/fstab mounts something during each boot.
+pub fn points_at_boot(fstab: &str) -> impl Iterator<Item = PathBuf> {
     fstab
         .lines()
-        .any(|line| match Vec::from_iter(line.split_whitespace())[..] {
+        .filter_map(|line| match Vec::from_iter(line.split_whitespace())[..] {
             [source, point, _, options, ..] if !source.starts_with('#') => {
                 let is_on_demand = |option| ["noauto", "x-systemd.automount"].contains(&option);
-                unescape(point.as_bytes()) == mount.point && !options.split(',').any(is_on_demand)
+                (!options.split(',').any(is_on_demand)).then(|| unescape(point.as_bytes()))
             }
-            _ => false,
+            _ => None,
         })
 }
 

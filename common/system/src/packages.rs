@@ -1,6 +1,6 @@
 //! Reads dpkg's database: which package has a file, and whether somebody has changed that file.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
@@ -17,6 +17,8 @@ use crate::safe_path::unless_missing;
 const LOCKS: [&str; 2] = ["/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock"];
 /// dpkg replaces this file whenever a package changes.
 const STATUS: &str = "var/lib/dpkg/status";
+/// Until then, and after an interruption, each change is a numbered file here.
+const JOURNAL: &str = "var/lib/dpkg/updates";
 
 /// Returns true if apt or dpkg holds one of its locks.
 pub fn is_updating() -> bool {
@@ -34,18 +36,22 @@ pub struct Package {
 #[derive(Default)]
 pub struct Packages {
     root: PathBuf,
-    stamp: Option<(u64, i64, i64)>,
+    stamps: [Option<(u64, i64, i64)>; 2],
     installed: Vec<Package>,
     /// The hash of each packaged path, with its package's position in `installed`. It is sorted.
     files: Vec<(u64, usize)>,
     hasher: RandomState,
+    /// The file of each package that has the MD5 digests of its other files.
+    digests: Vec<(usize, PathBuf)>,
     /// The MD5 digest with which each configuration file was installed.
     configuration: HashMap<PathBuf, String>,
 }
 
-fn stamp(root: &Path) -> Option<(u64, i64, i64)> {
-    let found = root.join(STATUS).metadata().ok()?;
-    Some((found.ino(), found.ctime(), found.ctime_nsec()))
+fn stamps(root: &Path) -> [Option<(u64, i64, i64)>; 2] {
+    [STATUS, JOURNAL].map(|name| {
+        let found = root.join(name).metadata().ok()?;
+        Some((found.ino(), found.ctime(), found.ctime_nsec()))
+    })
 }
 
 /// Returns the default value for a path that does not exist, and names the path in any other error.
@@ -56,6 +62,12 @@ fn read_with<T: Default>(path: &Path, read: impl FnOnce(&Path) -> io::Result<T>)
 
 fn read_text(file: &Path) -> io::Result<String> {
     read_with(file, |file| Ok(String::from_utf8_lossy(&fs::read(file)?).into_owned()))
+}
+
+fn list(directory: &Path) -> io::Result<BTreeSet<PathBuf>> {
+    read_with(directory, |directory| {
+        fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect()
+    })
 }
 
 /// Returns a package's name without the numbers that differ between its versions, as in libicu72 and php8.2-mysql.
@@ -73,21 +85,25 @@ impl Packages {
     pub fn read(root: &Path) -> io::Result<Self> {
         let mut packages = Self {
             root: root.to_owned(),
-            stamp: stamp(root),
+            stamps: stamps(root),
             ..Self::default()
         };
-        for paragraph in read_text(&root.join(STATUS))?.split("\n\n") {
-            packages.add_status(paragraph);
+        let changes = list(&root.join(JOURNAL))?
+            .into_iter()
+            .filter(|file| file.extension().is_none());
+        for file in [root.join(STATUS)].into_iter().chain(changes) {
+            read_text(&file)?
+                .split("\n\n")
+                .for_each(|paragraph| packages.add_status(paragraph));
         }
         let names = packages.installed.iter().map(|package| package.name.clone());
         let positions: BTreeMap<String, usize> = names.zip(0..).collect();
-        let infos: Vec<PathBuf> = read_with(&root.join("var/lib/dpkg/info"), |directory| {
-            fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect()
-        })?;
+        let infos = list(&root.join("var/lib/dpkg/info"))?;
         for list in infos.iter().filter(|file| file.extension() == Some("list".as_ref())) {
             let stem = list.file_stem().unwrap_or_default().to_string_lossy();
             // The architecture may follow the name.
             if let Some(position) = stem.split(':').next().and_then(|name| positions.get(name)) {
+                packages.digests.push((*position, list.with_extension("md5sums")));
                 for path in read_with(list, |list| fs::read(list))?.split(|byte| *byte == b'\n') {
                     packages.files.push((packages.hash(path), *position));
                 }
@@ -145,7 +161,7 @@ impl Packages {
 
     /// Returns true if a package has changed since the database was read.
     pub fn is_outdated(&self) -> bool {
-        self.stamp != stamp(&self.root)
+        self.stamps != stamps(&self.root)
     }
 
     /// Returns the package that has installed this path. Of the packages that share a directory, it returns one.
@@ -166,10 +182,24 @@ impl Packages {
         installed.is_some_and(|digest| *digest == format!("{:x}", md5::compute(contents)))
     }
 
+    /// Returns true if a packaged file that is no configuration file has other contents than its package lists.
+    pub fn is_edited_program(&self, path: &Path, contents: &[u8]) -> io::Result<bool> {
+        let hash = self.hash(path.as_os_str().as_bytes());
+        let is_of_owner = |(position, _): &&(usize, PathBuf)| self.owner(path) == Some(&self.installed[*position]);
+        for (_, file) in self.digests.iter().filter(is_of_owner) {
+            for (digest, name) in read_text(file)?.lines().filter_map(|line| line.split_once("  ")) {
+                if self.hash(format!("/{name}").as_bytes()) == hash {
+                    return Ok(digest != format!("{:x}", md5::compute(contents)));
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the installed package with this name, or else one whose name differs only in its version.
     pub fn any_version_of(&self, name: &str) -> Option<&Package> {
         let wanted = family(name);
-        let exact = self.installed.iter().find(|package| package.name == name);
+        let exact = self.installed.iter().rfind(|package| package.name == name);
         exact.or_else(|| self.installed.iter().find(|package| family(&package.name) == wanted))
     }
 }
@@ -194,6 +224,15 @@ mod tests {
         write("dpkg/status", &status);
         write("dpkg/info/libssl3t64:amd64.list", "/lib/libssl.so.3\n/etc/my ssl.cnf\n");
         write("dpkg/info/gone.list", "/etc/gone.conf\n");
+        write(
+            "dpkg/info/libssl3t64:amd64.md5sums",
+            &format!("{empty}  lib/libssl.so.3\n"),
+        );
+        write(
+            "dpkg/updates/0000",
+            "Package: new\nStatus: install reinstreq half-installed\nVersion: 2\n",
+        );
+        write("dpkg/info/new.list", "/usr/bin/new\n");
         write("ucf/registry", "libssl3t64 \t /etc/generated.ini\n");
         write("ucf/hashfile", &format!("{empty}  /etc/generated.ini\n"));
         let packages = Packages::read(root.path()).unwrap();
@@ -204,6 +243,10 @@ mod tests {
         for path in ["/etc/my ssl.cnf", "/etc/generated.ini"].map(Path::new) {
             assert!(packages.is_unedited(path, b"") && !packages.is_unedited(path, b"edit"));
         }
+        assert_eq!(packages.owner("/usr/bin/new".as_ref()).unwrap().version, "2");
+        let is_edited = |path: &str, contents| packages.is_edited_program(path.as_ref(), contents).unwrap();
+        assert!(is_edited("/usr/lib/libssl.so.3", b"edit") && !is_edited("/usr/lib/libssl.so.3", b""));
+        assert!(!is_edited("/usr/bin/new", b"edit"));
         assert!(!packages.is_configuration("/etc/other".as_ref()));
         assert_eq!(packages.any_version_of("libssl1.1").unwrap().version, "3.5");
         assert_eq!(packages.any_version_of("gone"), None);

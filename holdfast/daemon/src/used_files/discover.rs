@@ -160,8 +160,9 @@ impl<'a> Search<'a> {
                 Need::Nothing | Need::Data => {}
             }
         }
-        // update-alternatives makes such links when the package is installed.
-        if !steps.iter().any(|step| step.entry.starts_with("/etc/alternatives")) {
+        // A package makes its own alternatives when it is installed.
+        let is_alternative = steps.iter().any(|step| step.entry.starts_with("/etc/alternatives"));
+        if !is_alternative || self.disk.packages.owner(target).is_none() {
             for link in on_the_way {
                 self.add(&link.entry, Purpose::Needed);
             }

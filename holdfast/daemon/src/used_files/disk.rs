@@ -182,6 +182,14 @@ impl Disk {
         let is_configuration = self.packages.is_configuration(path);
         // Nobody is meant to edit the other files of a package, and reading its programs would take long.
         let is_program = package.is_some() && !is_configuration && is_in_system(path);
+        // dpkg gives its files a time in whole seconds, so only the others can have been edited.
+        let is_edited =
+            is_program && found.is_file() && found.mtime_nsec() != 0 && found.size() <= TEXT_BYTES_MAX as u64 && {
+                let mut contents = Vec::new();
+                node.open()?.take(FILE_BYTES_MAX).read_to_end(&mut contents)?;
+                self.packages.is_edited_program(path, &contents)?
+            };
+        let is_program = is_program && !is_edited;
         let is_packaged = package.is_some();
         let package = package.unwrap_or_default();
         let mut state = FileState {
@@ -192,7 +200,7 @@ impl Disk {
             acl: decode_acl(&node.attribute(ACL).ok().flatten().unwrap_or_default())?,
             package: package.name,
             version: package.version,
-            is_as_packaged: is_packaged && !is_configuration,
+            is_as_packaged: is_packaged && !is_configuration && !is_edited,
             ..FileState::default()
         };
         if found.mode() >> 3 & !found.mode() & 0o7 != 0 {

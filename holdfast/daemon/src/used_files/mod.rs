@@ -33,7 +33,7 @@ use holdfast_monitoring::Monitor;
 use holdfast_proto::software::software_client::SoftwareClient;
 use holdfast_proto::software::{FileState, ListUsedRequest, ReadUsedRequest, UsedCopy, UsedFile, UsedFiles as Listed};
 use holdfast_system::clock::boottime_ms;
-use holdfast_system::escape;
+use holdfast_system::{escape, packages};
 use parking_lot::Mutex;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -186,13 +186,15 @@ impl UsedFiles {
             self.agent.set_file_problems(Vec::new());
             return Ok(());
         }
-        match self.step(|replica, config| replica.prepare(config)).await? {
-            Ok(true) => {}
-            Ok(false) => return Ok(()),
-            Err(error) => {
-                self.report_unchecked(&error.to_string());
-                return Ok(());
-            }
+        // The files of packages are not what dpkg's database says meanwhile. But the PBX may begin to use others, so the
+        // active node goes on recording.
+        let is_updating = blocking(packages::is_updating).await?;
+        if is_updating && !is_active {
+            return Ok(());
+        }
+        if let Err(error) = self.step(|replica, config| replica.prepare(config)).await? {
+            self.report_unchecked(&error.to_string());
+            return Ok(());
         }
         let is_cleared = rounds.signs.clear.is_some_and(|earlier| Some(earlier) < signs.clear);
         let searches = is_active && is_healthy && (is_urgent || now_ms >= rounds.search_due_ms);
@@ -231,8 +233,9 @@ impl UsedFiles {
         }
         let store = self.local.handle.store().clone();
         let due = self.step(move |replica, config| {
+            // A package's scripts may move the site's files away for a moment, so only a move examines those meanwhile.
             // A changed file may name others, which a standby must get together with it.
-            let has_changed = replica.observe(is_active);
+            let has_changed = (is_urgent || !is_updating) && replica.observe(is_active, is_updating);
             // A file on which a start has failed must not reach the standby, where the PBX may still work.
             if is_active && is_healthy {
                 if looks_for_links {
@@ -382,9 +385,7 @@ impl UsedFiles {
             return Ok(());
         }
         self.step(|replica, config| {
-            if !replica.prepare(config)? {
-                return Err(Status::unavailable("a package update is running"));
-            }
+            replica.prepare(config)?;
             replica.add(paths.into_iter().map(path_from));
             replica.take_offer(Record::from(Listed {
                 files,

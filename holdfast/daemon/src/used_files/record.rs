@@ -8,7 +8,7 @@
 //!    may have been away.
 //! 3. A missing path is copied, unless a package has it. That package must be installed, in any version.
 //! 4. A path is updated only while it is exactly what Holdfast last copied, here or to the active node. Such a copy is
-//!    also removed when the original has disappeared.
+//!    also removed when the original has disappeared, unless a package has it.
 //! 5. Any other difference that the PBX could notice is reported, until the operator accepts it.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -275,7 +275,11 @@ impl Record {
         }
         let ended = earlier.into_iter().rev();
         let removed = ended.filter(|(path, entry)| entry.is_copy() && self.deleted.contains(path));
-        removed.filter_map(|(path, entry)| Some((path, entry.own?))).collect()
+        // This node's version of a package may still need the file.
+        let is_of_site = |own: &FileState| own.package.is_empty();
+        removed
+            .filter_map(|(path, entry)| Some((path, entry.own.filter(is_of_site)?)))
+            .collect()
     }
 }
 

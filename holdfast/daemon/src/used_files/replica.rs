@@ -13,7 +13,7 @@ use holdfast_proto::software::{FileState, Sightings, UsedCopy, UsedFiles};
 use holdfast_storage::RealStore;
 use holdfast_system::clock::boottime_ms;
 use holdfast_system::safe_path::{RootedPath, unless_missing};
-use holdfast_system::{escape, links, packages};
+use holdfast_system::{escape, links, mounts};
 use prost::Message as _;
 
 use super::discover::{Memory, SOURCES, Search};
@@ -100,12 +100,8 @@ impl Replica {
         }
     }
 
-    /// Applies the configuration. Returns false while packages are being changed, because their files are then not
-    /// what the database says.
-    pub(super) fn prepare(&mut self, config: &Config) -> io::Result<bool> {
-        if packages::is_updating() {
-            return Ok(false);
-        }
+    /// Applies the configuration, and reads the packages again if they have changed.
+    pub(super) fn prepare(&mut self, config: &Config) -> io::Result<()> {
         let scope = Scope::new(config, &config.units);
         if scope != self.scope {
             self.record.entries.retain(|path, _| scope.contains(path));
@@ -120,17 +116,24 @@ impl Replica {
             address: Some(own),
             other_addresses: nodes.filter(|address| *address != own).collect(),
         };
-        self.disk.refresh(|path| self.record.entries.contains_key(path))?;
-        Ok(true)
+        self.disk.refresh(|path| self.record.entries.contains_key(path))
     }
 
     /// Examines every recorded path on this server. Returns true if the record has changed, or a deleted path is back.
-    pub(super) fn observe(&mut self, is_active: bool) -> bool {
+    /// During a package update, the files of packages keep their last state.
+    pub(super) fn observe(&mut self, is_active: bool, is_updating: bool) -> bool {
+        // The files of a disk that is not mounted have not been deleted.
+        let fstab = std::fs::read_to_string("/etc/fstab").unwrap_or_default();
+        let is_absent = |point: &PathBuf| is_active && point.is_absolute() && !mounts::is_point(point);
+        let absent = Vec::from_iter(mounts::points_at_boot(&fstab).filter(is_absent));
         let before = self.record.entries.clone();
         let with_package = |(path, entry): (&PathBuf, &Entry)| (path.clone(), entry.wanted.package.clone());
         for (path, package) in Vec::from_iter(self.record.entries.iter().map(with_package)) {
             // A path that cannot be read keeps its last state.
-            if let Ok(mut own) = self.disk.state(&path) {
+            if (!is_updating || package.is_empty())
+                && let Ok(mut own) = self.disk.state(&path)
+                && (own.is_some() || !absent.iter().any(|point| path.starts_with(point)))
+            {
                 // What lies behind a link is recorded under its real path.
                 let is_link = |above| {
                     self.record

@@ -58,7 +58,11 @@ impl Compared for FileState {
         if self.is_as_packaged && wanted.is_as_packaged {
             return true;
         }
-        let is_unread = self.digest.is_empty() || wanted.digest.is_empty();
+        // A packaged program is not read. It will do for one that was built from source, but not for an edited one.
+        let will_do = |unread: &Self, other: &Self| {
+            unread.digest.is_empty() && (other.digest.is_empty() || other.package.is_empty())
+        };
+        let is_unread = will_do(self, wanted) || will_do(wanted, self);
         let differs_only_by_name = !self.neutral_digest.is_empty() && self.neutral_digest == wanted.neutral_digest;
         self.kind() == wanted.kind() && (is_unread || self.digest == wanted.digest || differs_only_by_name)
     }
@@ -132,6 +136,19 @@ mod tests {
                 "{own} for {wanted}"
             );
         }
+    }
+
+    #[test]
+    fn an_edit_of_a_packaged_script_is_a_difference() {
+        let script = |package: &str, digest: &[u8]| FileState {
+            package: package.to_owned(),
+            is_as_packaged: digest.is_empty(),
+            digest: digest.to_vec(),
+            ..FileState::default()
+        };
+        let (stock, edited, own_build) = (script("pbx", b""), script("pbx", b"1"), script("", b"1"));
+        assert!(!stock.has_contents_of(&edited) && !edited.has_contents_of(&stock));
+        assert!(stock.has_contents_of(&own_build) && edited.has_contents_of(&edited));
     }
 
     #[test]

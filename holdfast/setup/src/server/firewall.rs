@@ -228,19 +228,24 @@ pub fn in_kernel(config: &Config) -> Option<parity::Firewall> {
         return None;
     }
     let mut rules = parity::Firewall::default();
-    let is_ipv6 = config.cluster.nodes[config.this].address.is_ipv6();
     let nodes = Vec::from_iter(config.cluster.nodes.iter().map(|node| node.address));
+    let vip = config.vip.as_ref().map_or(nodes[config.this], |vip| vip.address);
     if find_program("nft").is_some() {
         // `--terse` leaves out the elements of named sets, which may be long block lists.
         let mut listed = output(&["nft", "--stateless", "--terse", "list", "ruleset"]).ok()?;
         if listed.lines().any(|line| line.contains('@') && line.contains("accept")) {
             listed = output(&["nft", "--stateless", "list", "ruleset"]).ok()?;
         }
-        rules.add(&listed, &nodes);
+        rules.add(&listed, &nodes, vip);
     }
-    let iptables = if is_ipv6 { "ip6tables-save" } else { "iptables-save" };
-    if find_program(iptables).is_some() {
-        rules.add(&output(&[iptables, "--table", "filter"]).ok()?, &nodes);
+    let prefix = if vip.is_ipv6() { "ip6" } else { "ip" };
+    // Asking for a legacy table that is not in use would load it.
+    let has_legacy = fs::read(format!("/proc/net/{prefix}_tables_names")).is_ok_and(|names| !names.is_empty());
+    let legacy = has_legacy.then(|| format!("{prefix}tables-legacy-save"));
+    for program in [format!("{prefix}tables-save")].into_iter().chain(legacy) {
+        if find_program(&program).is_some() {
+            rules.add(&output(&[&program, "--table", "filter"]).ok()?, &nodes, vip);
+        }
     }
     Some(rules)
 }

@@ -114,6 +114,34 @@ fn a_standby_gets_what_the_pbx_uses_and_status_names_the_rest_before_a_move() {
     sh(n2, &format!("test ! -e /usr/share/codec; version=2\n{PACKAGE}"));
     wait_ok(n1);
 
+    // An update on the active node hides neither a new file nor an edit of a packaged one.
+    sh(n1, "echo edited >/usr/share/codec/1");
+    sh(n2, &format!("version=1\n{PACKAGE}"));
+    wait_output(n1, STATUS, "the active node: /usr/share/codec/1");
+    sh(n1, "holdfast pbx sync --yes; echo new >/opt/during");
+    sh(
+        n1,
+        "systemd-run --unit update perl -MFcntl -e 'open F, q(>>/var/lib/dpkg/lock); fcntl F, F_SETLKW, $_ = pack q(s x30), F_WRLCK or die; sleep'; sleep 1",
+    );
+    call(n1, "cat /opt/during");
+    wait_output(n2, "cat /opt/during /usr/share/codec/1", "new\nedited");
+    sh(n1, "systemctl is-active update; systemctl stop update");
+
+    // The site's own alternative is copied, and a disk that is away has lost no files.
+    sh(
+        n1,
+        "install /bin/true /opt/tool; update-alternatives --install /usr/bin/tool tool /opt/tool 1",
+    );
+    sh(
+        n1,
+        "mkdir /srv/disk; echo rates >/srv/disk/rates; echo '/dev/absent /srv/disk ext4 nofail' >>/etc/fstab",
+    );
+    call(n1, "tool; cat /srv/disk/rates");
+    wait_output(n2, "tool && cat /srv/disk/rates", "rates");
+    sh(n1, "rm /srv/disk/rates; holdfast drill --dry-run; sleep 3");
+    sh(n2, "test -e /srv/disk/rates");
+    wait_ok(n1);
+
     // Without dpkg's database, nobody knows which files may be copied.
     sh(n2, "cd /var/lib/dpkg; mv status away; mkdir status");
     refused(n1, "holdfast switchover n2", "could not compare");

@@ -1,7 +1,7 @@
 //! Compares what two servers' firewalls do with the PBX's ports.
 //!
 //! It reads the rules in the kernel, as `nft list ruleset` and `iptables-save` print them, so it does not matter which
-//! tool has made them. It does not follow the order of the rules or their chains. A port counts as closed if a rule
+//! tool has made them. It does not follow the jumps between chains. A port counts as closed if a rule
 //! refuses it to everybody, or if the firewall refuses by default and no rule opens it to the same sources.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -151,10 +151,13 @@ fn includes(outer: &str, inner: &str) -> bool {
 
 impl Firewall {
     /// Adds the output of `nft --stateless list ruleset` or of `iptables-save`. The rules for the addresses of the
-    /// `nodes` are left out, because each server has others.
-    pub fn add(&mut self, rules: &str, nodes: &[IpAddr]) {
+    /// `nodes` are left out, because each server has others. So are the tables of the IP version that `vip` lacks.
+    pub fn add(&mut self, rules: &str, nodes: &[IpAddr], vip: IpAddr) {
         let sets = sets_in(rules);
         let mut chain = String::new();
+        let mut is_other_version = false;
+        // No packet reaches the rules after one that refuses all.
+        let mut has_chain_ended = false;
         for line in rules.lines() {
             // A quoted text is a comment, the prefix of a log line, or the name of an interface.
             let unquoted = line
@@ -171,7 +174,11 @@ impl Firewall {
                     .map_or(words.len(), |at| at + 1),
             );
             match words[..] {
-                ["chain" | "-A", name, ..] | ["type", _, "hook", name, ..] => chain = name.to_lowercase(),
+                ["table", family, ..] => is_other_version = family == if vip.is_ipv4() { "ip6" } else { "ip" },
+                [start @ ("chain" | "-A"), name, ..] | [start @ "type", _, "hook", name, ..] => {
+                    has_chain_ended &= start == "-A" && name.eq_ignore_ascii_case(&chain);
+                    chain = name.to_lowercase();
+                }
                 [":INPUT", "DROP", ..] => self.refuses_by_default = true,
                 _ => {}
             }
@@ -179,12 +186,12 @@ impl Firewall {
             let is_other_chain = ["output", "forward", "fwd", "routing"]
                 .iter()
                 .any(|name| chain.contains(name));
-            if is_other_chain || rule.has(&["!", "!=", "lo"]) {
+            if is_other_version || is_other_chain || has_chain_ended || rule.has(&["!", "!=", "lo"]) {
                 continue;
             }
             let is_input = ["input", "filter_input"].contains(&chain.as_str());
             if rule.has(&["accept", "ACCEPT"]) {
-                self.add_opening(&rule, is_input, nodes);
+                self.add_opening(&rule, is_input || chain == "ufw-user-input", nodes);
             } else if rule.has(&["drop;"]) {
                 self.refuses_by_default |= is_input;
             } else if rule.has(&["drop", "reject", "DROP", "REJECT"]) && rule.is_plain() && !rule.has(&["saddr", "-s"])
@@ -194,12 +201,19 @@ impl Firewall {
                     self.refused.extend(rule.ports().into_iter().take(room));
                 } else {
                     self.refuses_by_default |= is_input;
+                    has_chain_ended = !rule.has(&["-i", "-p", "iif", "iifname", "l4proto"]);
                 }
             }
         }
     }
 
-    fn add_opening(&mut self, rule: &Rule<'_>, is_input: bool, nodes: &[IpAddr]) {
+    fn add_opening<'a>(&mut self, rule: &Rule<'a>, is_input: bool, nodes: &[IpAddr]) {
+        let host = |text: &'a str| text.trim_end_matches("/32").trim_end_matches("/128");
+        let is_node = |text: &&'a str| host(text).parse().is_ok_and(|address| nodes.contains(&address));
+        // Phones send to the VIP.
+        if rule.has(&["daddr", "-d"]) && rule.values(&["daddr", "-d"]).iter().all(is_node) {
+            return;
+        }
         let mut sources = rule.values(&["saddr", "-s"]);
         if !rule.has(&["saddr", "-s"]) {
             // Only the packets that another rule has chosen reach a chain that accepts everything.
@@ -208,10 +222,7 @@ impl Firewall {
             }
             sources.push("");
         }
-        let sources = sources
-            .iter()
-            .map(|source| source.trim_end_matches("/32").trim_end_matches("/128"));
-        for source in sources.filter(|source| !source.parse().is_ok_and(|address| nodes.contains(&address))) {
+        for source in sources.into_iter().filter(|source| !is_node(source)).map(host) {
             let room = OPENINGS_MAX - self.open.len();
             self.open.extend(
                 rule.ports()
@@ -275,7 +286,7 @@ mod tests {
     fn closed(own: &str, theirs: &str) -> String {
         let [own, theirs] = [own, theirs].map(|rules| {
             let mut firewall = Firewall::default();
-            firewall.add(rules, &[[10, 0, 0, 1].into()]);
+            firewall.add(rules, &[[10, 0, 0, 1].into()], [10, 0, 0, 9].into());
             let sip = |is_udp| Ports {
                 is_udp,
                 first: 5060,
@@ -356,6 +367,28 @@ mod tests {
                 "",
                 "",
             ),
+            ("-A INPUT -j REJECT\n-A INPUT -p udp --dport 5060 -j ACCEPT", "", BOTH),
+            (
+                "-A INPUT -j REJECT\n-A sip -p udp --dport 5060 -j ACCEPT",
+                "",
+                "TCP port 5060",
+            ),
+            (
+                &iptables("-A INPUT -d 10.0.0.1/32 -p udp --dport 5060 -j ACCEPT"),
+                "",
+                BOTH,
+            ),
+            (
+                &iptables("-A INPUT -d 10.0.0.9/32 -p udp --dport 5060 -j ACCEPT"),
+                "",
+                "TCP port 5060",
+            ),
+            (
+                &nft("table ip6 filter {\nchain INPUT {\nudp dport 5060 accept"),
+                "",
+                BOTH,
+            ),
+            (&iptables("-A ufw-user-input -i eth0 -j ACCEPT"), "", ""),
             (&nft("ip saddr 192.0.2.0/24 udp dport 5060 accept"), &of_trunk, ""),
         ] {
             assert_eq!(closed(own, theirs), expected, "{own} against {theirs}");

@@ -216,3 +216,20 @@ fn a_packaged_file_is_never_copied_and_any_version_of_its_package_will_do() {
     let expected = [Verdict::LacksPackage, Verdict::LacksPackage, Verdict::OtherVersion];
     assert_eq!([None, Some("1"), Some("2")].map(verdict), expected);
 }
+
+#[test]
+fn a_copy_that_a_package_has_outlasts_its_original() {
+    for (package, removed) in [("", 1), ("pbx", 0)] {
+        let path = Path::new("/a");
+        let copy = FileState {
+            package: package.into(),
+            ..state(1)
+        };
+        let mut active = Record::default();
+        active.add(path, copy.clone(), Purpose::Needed);
+        let mut standby = active.clone();
+        standby.note_copy(path, copy);
+        active.observe(path, None, None, true);
+        assert_eq!(standby.follow(active).len(), removed);
+    }
+}
