@@ -64,12 +64,21 @@ start() {
     # Holdfast runs this unit on one node at a time, so a lock file can only be stale. The process id in it may belong to
     # an unrelated process here, and PostgreSQL would then refuse to start.
     as_postgres rm -f "$data/postmaster.pid"
-    # With its own IPC namespace, the server leaves no shared memory behind when it is killed. One syncfs before a recovery
-    # takes the place of a thousand fsync calls, which would delay new calls by seconds.
-    exec unshare --ipc setpriv --reuid=postgres --regid=postgres --clear-groups \
-        "/usr/lib/postgresql/$version/bin/postgres" -D "$data" \
-        -c listen_addresses= -c unix_socket_directories="$PGHOST" -c dynamic_shared_memory_type=sysv \
-        -c recovery_init_sync_method=syncfs
+    programs=/usr/lib/postgresql/$version/bin
+    # One syncfs before a recovery takes the place of a thousand fsync calls, which would delay new calls by seconds.
+    set -- -c recovery_init_sync_method=syncfs
+    # Each page that is read ahead costs the mount a request of its own.
+    [ "$version" -lt 15 ] || set -- "$@" -c recovery_prefetch=off
+    # A crash recovery writes all replayed pages before it accepts a connection, but a promoted standby does so afterwards.
+    # A standby runs `restore_command` when it needs more of the log, and replays all that it has before its promotion.
+    control=$(as_postgres env LC_ALL=C "$programs/pg_controldata" "$data")
+    if ! echo "$control" | grep --quiet --extended-regexp 'cluster state: +shut down$|wal_level setting: +minimal$'; then
+        as_postgres touch "$data/standby.signal"
+        set -- "$@" -c hot_standby=off -c "restore_command=$programs/pg_ctl promote --no-wait --pgdata=. >/dev/null 2>&1; exit 1"
+    fi
+    # With its own IPC namespace, the server leaves no shared memory behind when it is killed.
+    exec unshare --ipc setpriv --reuid=postgres --regid=postgres --clear-groups "$programs/postgres" -D "$data" \
+        -c listen_addresses= -c unix_socket_directories="$PGHOST" -c dynamic_shared_memory_type=sysv "$@"
 }
 
 # Prints a line if Kamailio could not connect. PostgreSQL keeps a few connections for its superuser, who counts the others.

@@ -93,11 +93,22 @@ impl Server {
             .map(drop)
     }
 
-    /// Returns the time from the start to the first commit.
-    pub(super) fn recover(self, settings: &str) -> Result<Duration> {
+    /// Returns the time from the start to the first commit. With `promotes`, the server starts as the Kamailio profile's does.
+    pub(super) fn recover(self, settings: &str, promotes: bool) -> Result<Duration> {
         let began = now();
-        self.start(&format!("{GROWN_SETTINGS} {settings}"))?;
-        self.query("INSERT INTO pgbench_history DEFAULT VALUES")?;
+        let mut settings = format!("{GROWN_SETTINGS} {settings}");
+        if promotes {
+            fs::write(self.data.join("standby.signal"), "")?;
+            let promote = format!(
+                "{} promote --no-wait --pgdata=.; exit 1",
+                self.bin.join("pg_ctl").display()
+            );
+            settings += &format!(" -c hot_standby=off -c 'restore_command={promote}'");
+        }
+        self.start(&settings)?;
+        // `pg_ctl` does not wait for a promotion.
+        let commit = || Ok(self.query("INSERT INTO pgbench_history DEFAULT VALUES").ok());
+        wait_for("the first commit", LIMIT, commit).with_context(|| self.log())?;
         Ok(began.elapsed())
     }
 

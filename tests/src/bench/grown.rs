@@ -20,7 +20,7 @@ use crate::process::run_ok;
 
 pub(super) const PERMISSIONS_ROW: &str = "chown -R and chmod -R, per unchanged file";
 pub(super) const RECOVERY_ROW: &str = "PostgreSQL, 750 MB: first commit after a crash";
-pub(super) const PROFILE_RECOVERY_ROW: &str = "the same with the Kamailio profile's settings";
+pub(super) const PROFILE_RECOVERY_ROW: &str = "the same as the Kamailio profile starts it";
 /// The rows of the recovery, with PostgreSQL's settings for each.
 const RECOVERIES: [(&str, &str); 2] = [
     (RECOVERY_ROW, ""),
@@ -72,7 +72,7 @@ pub(super) fn permissions(dir: &Path, files: usize) -> Result<Vec<Figure>> {
 /// Starts the database below `top` with cold caches.
 fn recover((row, settings): (&'static str, &str), top: &Path) -> Result<Figure> {
     drop_caches()?;
-    let recovery = Server::new(&top.join("database"))?.recover(settings)?;
+    let recovery = Server::new(&top.join("database"))?.recover(settings, row == PROFILE_RECOVERY_ROW)?;
     Ok(Figure::less(row, "s", recovery.as_secs_f64()))
 }
 
