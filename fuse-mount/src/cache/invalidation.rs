@@ -28,6 +28,10 @@ pub(crate) struct Invalidation {
 }
 
 impl Invalidation {
+    pub(crate) fn directories(&self) -> impl Iterator<Item = Ino> {
+        self.names.iter().flatten().map(|(parent, _)| *parent)
+    }
+
     pub(crate) fn for_op(op: &Op) -> Self {
         let name = |parent: &Ino, name: &Bytes| [Some((*parent, name.clone())), None];
         match op {

@@ -1,6 +1,7 @@
 //! Sends the notifications that invalidate or probe the kernel's caches.
 //!
-//! Only threads that serve no requests may send them, because the kernel may wait for locks that running requests hold.
+//! The kernel may wait for locks that running requests hold. So a thread that serves requests may send one only where a
+//! comment explains why it cannot wait.
 
 use fuser::{INodeNo, Notifier};
 use holdfast_storage::types::Ino;

@@ -71,6 +71,11 @@ impl Listings {
         (handle, flags)
     }
 
+    /// Returns true if an open handle could be served from the directory's cached listing.
+    pub(crate) fn is_caching(&self, dir: Ino) -> bool {
+        self.state.lock().caching.contains_key(&dir)
+    }
+
     /// Starts a listing, or restarts it after `rewinddir`.
     pub(crate) fn begin(&self, handle: FileHandle, end: u64) {
         self.state.lock().ends.insert(handle.0, end);

@@ -3,12 +3,14 @@
 //! A *cookie* is an entry's position in its directory. The kernel calls it the offset.
 
 use crate::backend::Backend;
+use crate::cache::invalidation::WHOLE_FILE;
 use crate::protocol::attr;
 use crate::requests::dispatcher::Dispatcher;
 use bytes::Bytes;
 use fuser::{FileHandle, FileType};
 use holdfast_replicator::write::request::Failure;
 use holdfast_storage::types::Ino;
+use std::sync::Weak;
 
 /// The offsets of `.` and `..`, which are not stored.
 const SELF_OFFSET: u64 = 1;
@@ -115,6 +117,19 @@ fn dots(backend: &impl Backend, dir: Ino, offset: u64) -> Result<Vec<DirEntry>, 
 }
 
 impl<B: Backend> Dispatcher<B> {
+    /// Keeps a handle that is in the middle of a cached listing from showing a name that a change removes.
+    ///
+    /// The kernel locks the directory until the change has its reply. So no reader holds a page that this would wait for,
+    /// and none caches the old names again.
+    pub(crate) fn drop_open_listing(&self, dir: Ino) {
+        if self.listings.is_caching(dir)
+            && let Some(kernel) = self.kernel.get().and_then(Weak::upgrade)
+        {
+            // This fails only when the mount has ended.
+            let _ = kernel.invalidate_pages(dir, &WHOLE_FILE);
+        }
+    }
+
     /// Returns the cookie at which this listing of the directory stops. The end is fixed when the listing begins, so
     /// that a program that creates names while it reads does not meet its own new entries forever (see `cache::listings`).
     pub(crate) fn listing_end(&self, dir: Ino, handle: FileHandle, offset: u64) -> Result<u64, Failure> {

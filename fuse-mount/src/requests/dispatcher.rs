@@ -168,6 +168,7 @@ impl<B: Backend> Dispatcher<B> {
         let dispatcher = Arc::clone(self);
         // Take what the callback needs from the operation before it is moved into the request.
         let invalidation = Invalidation::for_op(&op);
+        invalidation.directories().for_each(|dir| self.drop_open_listing(dir));
         let stale = Stale::after(&op);
         let may_orphan = matches!(
             op,

@@ -16,11 +16,10 @@ use std::os::unix::fs::MetadataExt;
 
 type Names = BTreeSet<String>;
 
-/// An open directory, with what POSIX demands of it since it was opened or rewound.
+/// An open directory, with the names that it has had ever since it was opened or rewound.
 struct Reader {
     handle: File,
     must_show: Names,
-    may_show: Names,
     /// Each name that was shown, with the position after it.
     shown: Vec<(String, u64)>,
 }
@@ -31,20 +30,19 @@ impl Reader {
         Self {
             handle,
             must_show: names.clone(),
-            may_show: names.clone(),
             shown: Vec::new(),
         }
     }
 
     /// Makes one system call, and returns false at the end.
-    fn read(&mut self) -> bool {
+    fn read(&mut self, present: &Names) -> bool {
         let mut buffer = [MaybeUninit::uninit(); 2048];
         let mut entries = RawDir::new(&self.handle, &mut buffer);
         while let Some(entry) = entries.next() {
             let entry = entry.unwrap();
             let name = entry.file_name().to_str().unwrap().to_owned();
             if !name.starts_with('.') {
-                assert!(self.may_show.contains(&name), "stale: {name}");
+                assert!(present.contains(&name), "stale: {name}");
                 assert!(self.shown.iter().all(|(shown, _)| *shown != name), "twice: {name}");
                 self.shown.push((name, entry.next_entry_cookie()));
             }
@@ -116,14 +114,13 @@ fn run_listings(seed: u64) {
                 reader.shown.truncate(random.random_range(1..=reader.shown.len()));
                 seek(&reader.handle, SeekFrom::Start(reader.shown.last().unwrap().1)).unwrap();
             }
-            (34..50, Some(at)) => while readers[at].read() {},
-            (50..90, Some(at)) => drop(readers[at].read()),
+            (34..50, Some(at)) => while readers[at].read(&names) {},
+            (50..90, Some(at)) => drop(readers[at].read(&names)),
             _ if readers.len() < 3 => readers.push(Reader::new(File::open(fs.path(".")).unwrap(), &names)),
             _ => {}
         }
         for reader in &mut readers {
             reader.must_show.retain(|name| names.contains(name));
-            reader.may_show.extend(names.iter().cloned());
         }
     }
 }
