@@ -138,7 +138,7 @@ impl Course {
             sync_directory(&directory_there)?;
             let kind = kind.to_possible_value().expect("no kind is hidden");
             let mut command = Command::new(&self.program);
-            command.args(["work", kind.get_name(), "--folder", &directory]);
+            command.args(["work", kind.get_name(), "--directory", &directory]);
             command.args(["--seed", &(self.seed * 1000 + number).to_string()]);
             command.args(sequenced.then_some("--sequenced"));
             command

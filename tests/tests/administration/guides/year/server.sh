@@ -119,6 +119,8 @@ wipe_store() {
 
 # Without DNS, Asterisk starts more slowly than the default timeouts of Holdfast and systemd allow. Neither may end that.
 crash_into_slow_start() {
+    # Most of its modules look the host's own name up.
+    sed --in-place "/\<$(hostname)\>/s/^/#forgotten /" /etc/hosts
     systemctl kill --signal KILL asterisk
     until holdfast status | grep dns-silent; do sleep 1; done
     invocation=$(systemctl show --property InvocationID asterisk)
