@@ -19,7 +19,13 @@ pub(crate) const TTL: Duration = Duration::from_secs(365 * 24 * 3600);
 /// through a mapping.
 pub(crate) fn queried_ttl(attr: &FileAttr) -> Duration {
     let is_sparse = attr.kind == FileType::RegularFile && attr.blocks * 512 < attr.size;
-    if is_sparse { Duration::ZERO } else { TTL }
+    match attr.kind {
+        _ if is_sparse => Duration::ZERO,
+        FileType::Directory => TTL,
+        // If the removal of one name has an unknown outcome, nothing tells us which inode to invalidate.
+        _ if attr.nlink > 1 => Duration::from_secs(600),
+        _ => TTL,
+    }
 }
 
 /// Returns how long the kernel may cache the attributes in the reply to a change. Their block count assumes that the

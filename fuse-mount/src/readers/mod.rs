@@ -110,7 +110,8 @@ impl Readers {
             } else {
                 0
             };
-            let is_stuck = quiet_intervals > 0 && state.reading == 0;
+            // A thread that waits busily may also have lost its processor.
+            let is_stuck = quiet_intervals > 0 && (state.reading == 0 || self.has_request() == Some(true));
             if is_stuck || quiet_intervals >= IDLE_INTERVALS {
                 state.burst.stop();
                 return self.release(state);
@@ -118,11 +119,15 @@ impl Readers {
         }
     }
 
+    /// Returns `None` on a single processor.
+    fn has_request(&self) -> Option<bool> {
+        let mut polled = [PollFd::new(self.device.get()?, PollFlags::IN)];
+        Some(poll(&mut polled, Some(&Timespec::default())) != Ok(0))
+    }
+
     /// Returns when the kernel has a request, or after `QUICK`.
     fn wait_busily(&self, since: Duration) {
-        let Some(device) = self.device.get() else { return };
-        let mut polled = [PollFd::new(device, PollFlags::IN)];
-        while poll(&mut polled, Some(&Timespec::default())) == Ok(0) && boottime() < since + QUICK {
+        while self.has_request() == Some(false) && boottime() < since + QUICK {
             // The program that is to send the request may be waiting for this processor.
             std::thread::yield_now();
         }

@@ -299,6 +299,10 @@ impl Recordings {
     /// Commits steps that write to this file, and then invalidates the file in the kernel's cache.
     pub fn commit_write(&self, ino: Ino, steps: Vec<Step>) -> Result<(), Failure> {
         let outcome = self.commit(steps, Wait::Committed);
+        // This waits for the directory's lookups and listings, which could still bring the old attributes.
+        if let Ok(inode) = self.backend.getattr(ino) {
+            self.tell_kernel(|kernel| kernel.invalidate_name(inode.parent, OsStr::new(".")));
+        }
         self.tell_kernel(|kernel| kernel.invalidate_pages(self.aliases.in_kernel(ino), &WHOLE_FILE));
         self.report(Changed::File(ino));
         outcome.map(drop)

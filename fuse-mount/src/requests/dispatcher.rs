@@ -187,6 +187,8 @@ impl<B: Backend> Dispatcher<B> {
                 respond(&dispatcher, outcome, reply);
             }
             Err(failure) => {
+                let unknown = stale.into_iter().flatten().filter(|_| failure == Failure::Deadline);
+                unknown.for_each(|stale| dispatcher.note_stale(stale));
                 // The change may still take effect and leave an orphan that only a scan of the store finds.
                 if may_orphan && !matches!(failure, Failure::Refused(_)) {
                     dispatcher.orphans.request_scans();
@@ -203,8 +205,11 @@ impl<B: Backend> Dispatcher<B> {
     }
 
     pub(crate) fn note_stale(&self, stale: Stale) {
-        // Sending fails only when the mount has ended.
-        let _ = self.stale.send(stale);
+        // Both fail only when the mount has ended.
+        match (stale, self.kernel.get().and_then(Weak::upgrade)) {
+            (Stale::Permissions(ino), Some(kernel)) => drop(kernel.invalidate_attributes(ino)),
+            (stale, _) => drop(self.stale.send(stale)),
+        }
     }
 
     /// Makes the kernel drop the names and the file that a change with an unknown outcome may have affected.

@@ -22,6 +22,9 @@ const BATCH_DELAY: Duration = Duration::from_millis(100);
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Stale {
     Inode(Ino),
+    /// An ACL may have changed this inode's mode, so it is invalidated before the reply. Later, that could make the
+    /// kernel ignore the new mode while it checks an access.
+    Permissions(Ino),
     /// A directory, and the inode that has this name in it after a rename.
     Renamed(Ino, Bytes),
 }
@@ -35,9 +38,8 @@ impl Stale {
             | Op::Rmdir { parent: ino, .. }
             | Op::Link { parent: ino, .. }
             | Op::Fallocate { ino, .. }
-            | Op::SetXattr { ino, .. }
-            | Op::RemoveXattr { ino, .. }
             | Op::SetClass { ino, .. } => [Some(Self::Inode(*ino)), None],
+            Op::SetXattr { ino, .. } | Op::RemoveXattr { ino, .. } => [Some(Self::Permissions(*ino)), None],
             Op::Rename {
                 from,
                 from_name,
@@ -64,7 +66,7 @@ pub(crate) fn serve<B: Backend>(changes: &Receiver<Stale>, kernel: &Kernel, disp
         let mut inodes = HashSet::new();
         for stale in HashSet::<Stale>::from_iter(changes.try_iter().chain([first])) {
             match stale {
-                Stale::Inode(ino) => inodes.extend([ino]),
+                Stale::Inode(ino) | Stale::Permissions(ino) => inodes.extend([ino]),
                 Stale::Renamed(parent, name) => {
                     inodes.insert(parent);
                     // An inode that has lost the name again is invalidated because of that change.

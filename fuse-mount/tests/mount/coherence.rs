@@ -15,6 +15,7 @@ use std::mem::MaybeUninit;
 use std::os::unix::fs::MetadataExt;
 
 type Names = BTreeSet<String>;
+type Change = fn(&Fixture);
 
 /// An open directory, with the names that it has had ever since it was opened or rewound.
 struct Reader {
@@ -149,11 +150,11 @@ fn a_moved_directory_lists_its_new_parent() {
 
 #[test]
 fn attributes_that_arrive_after_a_change_do_not_stay() {
-    let changes: [(&str, fn(&Fixture)); 4] = [
+    let changes: [(&str, Change); 4] = [
         ("dir", |fs| fs::create_dir(fs.path("dir/new")).unwrap()),
         ("dir", |fs| fs::remove_file(fs.path("dir/file")).unwrap()),
         ("dir/file", |fs| {
-            fs::rename(fs.path("dir/file"), fs.path("moved")).unwrap()
+            fs::rename(fs.path("dir/file"), fs.path("moved")).unwrap();
         }),
         ("dir/file", |fs| {
             setxattr(fs.path("dir/file"), "user.a", b"b", XattrFlags::empty()).unwrap();

@@ -196,7 +196,7 @@ fn the_kamailio_profile_has_its_units_and_their_files() {
     ];
     let (config, printed) = init_profile(&out, &NODES, &more);
     assert!(printed.contains("scp -pr") && printed.contains("password"), "{printed}");
-    assert_eq!(sip_probes(&config), ["udp:10.0.0.130:5060"]);
+    assert_eq!(sip_probes(&config), ["udp:10.0.0.130:5060", "tcp:10.0.0.130:5060"]);
     let starts_with_the_mount = |unit: &&Unit| !unit.needs_vip && unit.after == Some(Vec::new());
     let early: Vec<_> = config
         .units

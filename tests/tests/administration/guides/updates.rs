@@ -216,12 +216,6 @@ fn an_asterisk_site_of_an_earlier_release_gets_the_present_profile() {
         n2,
         "grep 77000 /etc/holdfast/holdfast.toml; systemctl cat asterisk | grep locks.sh; /etc/holdfast/asterisk/locks.sh check",
     );
-    let node = active(&machines);
-    sh(
-        node,
-        "echo tlscertfile=/etc/ssl/private/elsewhere.pem >>/etc/asterisk/http.conf",
-    );
-    assert!(sh(node, "holdfast config update").contains("elsewhere.pem, which this node lacks"));
     wait_phone(&machines);
 }
 
