@@ -12,7 +12,6 @@ use rustix::fs::{AtFlags, CWD, RawDir, SeekFrom, StatxFlags, XattrFlags, seek, s
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::mem::MaybeUninit;
-use std::os::unix::fs::MetadataExt;
 
 type Names = BTreeSet<String>;
 type Change = fn(&Fixture);
@@ -175,10 +174,11 @@ fn attributes_that_arrive_after_a_change_do_not_stay() {
             change(&fs);
             fs.backend.resume();
         });
-        let stored = fs.backend.getattr(Ino(handle.metadata().unwrap().ino())).unwrap().ctime;
+        // `metadata` also wants the time of birth, and so would ask the daemon again.
+        let cached = || rustix::fs::fstat(&handle).unwrap();
+        let stored = fs.backend.getattr(Ino(cached().st_ino)).unwrap().ctime;
         eventually("the kernel has the new ctime", || {
-            let cached = handle.metadata().unwrap();
-            (cached.ctime(), cached.ctime_nsec()) == (stored.secs, stored.nanos.into())
+            (cached().st_ctime, cached().st_ctime_nsec) == (stored.secs, stored.nanos.into())
         });
     }
 }
