@@ -305,6 +305,14 @@ impl Runner {
         *self.booting_since.lock() = Some(Instant::now());
     }
 
+    /// Returns once the unit uses no processor time. That is never known if a part of it may run outside its cgroups.
+    async fn stands_still(&self) {
+        standstill::wait(|| self.kind.known_cgroups()).await;
+        if !matches!(self.kind.cgroups().await, Ok(Some(_))) {
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// Adds the results of the probes, and the number of calls if a probe fails or is slow.
     async fn probe(&self, observation: &mut Observation) {
         let settings = self.unit.settings.get();
@@ -312,7 +320,7 @@ impl Runner {
         let probing = async {
             tokio::select! {
                 results = probes::probe_all(healths, &self.unit.environment, settings.health_timeout) => results,
-                () = standstill::wait(|| self.kind.known_cgroups()), if settings.restores_calls => {
+                () = self.stands_still(), if settings.restores_calls => {
                     settings.probes.iter().map(|_| Err(standstill::error())).collect()
                 }
             }

@@ -210,3 +210,14 @@ async fn calls_are_not_counted_between_a_start_and_the_first_answer_to_a_probe()
     assert_eq!(runner.seen().await, Seen::Healthy);
     assert!(matches!(runner.count_calls().await, Ok(7)));
 }
+
+#[tokio::test]
+async fn a_unit_that_runs_outside_its_cgroup_gets_the_whole_timeout() {
+    let runner = runner(&[YES], None);
+    let mut unit = Unit::clone(&runner.unit.settings.get());
+    unit.restores_calls = true;
+    unit.probes = vec![Health::Command(["/bin/sleep", "2"].map(str::to_owned).into()).into()];
+    runner.reconfigure(&unit);
+    assert_eq!(runner.perform(Verb::Start).await, Outcome::Started);
+    assert_eq!(runner.seen().await, Seen::Healthy);
+}
