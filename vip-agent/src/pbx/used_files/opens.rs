@@ -49,7 +49,7 @@ type Filter = Box<dyn Fn(&Cgroups) -> bool + Send + Sync>;
 /// Dropping this ends the notifications.
 pub(super) struct Opens {
     group: Fanotify,
-    /// This reports only the starts of programs, which end a pause.
+    /// This reports only the starts of programs, which end a pause and are read first.
     starts: Fanotify,
     is_wanted: Filter,
     state: Mutex<State>,
@@ -67,6 +67,14 @@ struct State {
 impl Opens {
     /// Begins to collect the opens of the processes whose cgroups are wanted, on the file systems given to `watch`.
     pub(super) fn start(is_wanted: Filter) -> io::Result<Arc<Self>> {
+        let opens = Arc::new(Self::new(is_wanted)?);
+        let weak = Arc::downgrade(&opens);
+        let thread = thread::Builder::new().name("opens".to_owned());
+        thread.spawn(move || Reader::default().run(&weak))?;
+        Ok(opens)
+    }
+
+    fn new(is_wanted: Filter) -> io::Result<Self> {
         // Without O_NONBLOCK, reading an event would wait for a program that has a lease on the file.
         let group = || {
             Fanotify::init(
@@ -74,16 +82,12 @@ impl Opens {
                 EventFFlags::O_RDONLY | EventFFlags::O_CLOEXEC | EventFFlags::O_NONBLOCK,
             )
         };
-        let opens = Arc::new(Self {
+        Ok(Self {
             group: group()?,
             starts: group()?,
             is_wanted,
             state: Mutex::default(),
-        });
-        let weak = Arc::downgrade(&opens);
-        let thread = thread::Builder::new().name("opens".to_owned());
-        thread.spawn(move || Reader::default().run(&weak))?;
-        Ok(opens)
+        })
     }
 
     /// Adds the file system of this mount.
@@ -136,24 +140,26 @@ struct Opener {
     events: u32,
 }
 
+impl Opener {
+    /// Reads the cgroups, unless the process has ended. The id is 0 for any process outside this container.
+    fn identify(&mut self, opens: &Opens, id: i32) {
+        if id != 0
+            && let text = Process::with_id(id).text("cgroup")
+            && !text.is_empty()
+        {
+            self.cgroups = Some(Cgroups::parse(&text)).filter(&opens.is_wanted).map(Arc::new);
+        }
+    }
+}
+
 impl Reader {
     fn run(mut self, opens: &Weak<Opens>) {
         // Without the priority, more short-lived processes are missed. The VIP's thread has logged the same failure.
         let _ = realtime::ask_for_priority(PRIORITY);
         while let Some(opens) = opens.upgrade() {
-            let read = opens.group.read_events();
             let now_ms = boottime_ms();
-            if now_ms >= self.forget_at_ms {
-                // A process may end before its next event is read, so its cgroup stays known for another period.
-                self.processes
-                    .retain(|_, opener| std::mem::take(&mut opener.events) > 0);
-                self.container_mounts.clear();
-                self.forget_at_ms = now_ms + REMEMBERED_MS;
-            }
-            match read {
-                Ok(events) => events.iter().for_each(|event| self.hear(&opens, event, now_ms)),
-                // A program may have started since the read.
-                Err(Errno::EAGAIN) if opens.starts.read_events().is_ok() => {}
+            match self.read(&opens, now_ms) {
+                Ok(()) => {}
                 Err(Errno::EAGAIN) => {
                     let (group, time) = match now_ms < self.flood_until_ms {
                         true => (&opens.starts, FLOOD_PAUSE),
@@ -167,16 +173,33 @@ impl Reader {
         }
     }
 
+    /// Reads one buffer of events.
+    fn read(&mut self, opens: &Opens, now_ms: u64) -> Result<(), Errno> {
+        if now_ms >= self.forget_at_ms {
+            // A process may end before its next event is read, so its cgroup stays known for another period.
+            self.processes
+                .retain(|_, opener| std::mem::take(&mut opener.events) > 0);
+            self.container_mounts.clear();
+            self.forget_at_ms = now_ms + REMEMBERED_MS;
+        }
+        // A process joins its unit's cgroup between fork and exec. It may end before a backlog of opens is read.
+        for start in opens.starts.read_events().unwrap_or_default() {
+            let opener = self.processes.entry(start.pid()).or_default();
+            opener.events += 1;
+            opener.identify(opens, start.pid());
+        }
+        for event in opens.group.read_events()? {
+            self.hear(opens, &event, now_ms);
+        }
+        Ok(())
+    }
+
     fn hear(&mut self, opens: &Opens, event: &FanotifyEvent, now_ms: u64) {
         let Some(file) = event.fd() else { return };
         let opener = self.processes.entry(event.pid()).or_default();
         opener.events += 1;
-        // A process joins its unit's cgroup between fork and exec. The id is 0 for any process outside this container.
-        if (opener.events == 1 || event.mask().contains(MaskFlags::FAN_OPEN_EXEC)) && event.pid() != 0 {
-            let text = Process::with_id(event.pid()).text("cgroup");
-            if !text.is_empty() {
-                opener.cgroups = Some(Cgroups::parse(&text)).filter(&opens.is_wanted).map(Arc::new);
-            }
+        if opener.events == 1 || event.mask().contains(MaskFlags::FAN_OPEN_EXEC) {
+            opener.identify(opens, event.pid());
         }
         let Some(cgroups) = opener.cgroups.clone() else {
             if opener.events >= FLOOD_EVENTS {
@@ -231,43 +254,47 @@ mod tests {
 
     use super::*;
 
+    fn run(directory: &Path, cgroup: &Path, script: &str) {
+        let words = ["sh", "-ec", script, "sh", cgroup.to_str().unwrap()];
+        let mut shell = Program::from_words(&words, Limit::Total(Duration::from_secs(60)));
+        shell.current_dir(directory).output().unwrap();
+    }
+
     #[test]
-    fn the_files_of_a_wanted_cgroup_are_reported_under_their_final_names() {
+    fn a_process_that_ends_behind_a_flood_has_its_files_reported_under_their_final_names() {
         let top = tempfile::tempdir_in("/var/lib").unwrap();
         let name = format!("opens-test-{}", std::process::id());
         let cgroup = mounts::cgroups().unwrap().join(&name);
-        let opens = Opens::start(Box::new(move |cgroups| cgroups.contains(&name))).unwrap();
+        // Other tests must not overflow the kernel's queue, so the files are on a file system of their own.
+        let run = |script: &str| run(top.path(), &cgroup, script);
+        run(r#"mount -t tmpfs none .; cd "$PWD"; touch read foreign; cp /bin/sh .; mkfifo started go; mkdir "$1""#);
+        let opens = Opens::new(Box::new(move |cgroups| cgroups.contains(&name))).unwrap();
         opens
             .watch(mounts::containing(top.path(), &mounts::own().unwrap()).unwrap())
             .unwrap();
-        // The short-lived process follows a flood.
-        let script = r#"touch read foreign brief; mkdir "$1"
-            sh -c 'echo $$ >"$1/cgroup.procs"; exec sh -c ": <read; echo >new; mv new written; sleep 1"' sh "$1"
-            for file in $(seq 1000); do : >flood$file; done
-            sh -c 'echo $$ >"$1/cgroup.procs"; exec cat brief' sh "$1"
-            sleep 1; rmdir "$1""#;
-        let words = ["sh", "-ec", script, "sh", cgroup.to_str().unwrap()];
-        let mut shell = Program::from_words(&words, Limit::Total(Duration::from_secs(60)));
-        shell.current_dir(top.path()).output().unwrap();
+        let mut reader = Reader::default();
 
-        let found: BTreeMap<PathBuf, Use> = opens
-            .take()
-            .into_iter()
-            .map(|((_, path), usage)| (path, usage))
-            .collect();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                run(r#"for file in $(seq 1000); do : >flood$file; done; : <foreign
+                    sh -c 'echo $$ >"$1/cgroup.procs"; exec ./sh -c "echo >started; : <go; : <read; echo >new"' sh "$1"
+                    mv new written; rmdir "$1""#);
+            });
+            fs::read(top.path().join("started")).unwrap();
+            reader.read(&opens, 0).unwrap();
+            assert!(opens.take().is_empty(), "only a part of the flood is read");
+            run(": >go");
+        });
+        while reader.read(&opens, 0).is_ok() {}
+        let take = || BTreeMap::from_iter(opens.take().into_iter().map(|((_, path), usage)| (path, usage)));
+        let found = take();
+        run("mv written late");
+        let later = take();
+        run("umount --lazy \"$PWD\"");
+
         let usage = |name: &str| found.get(&top.path().join(name)).copied();
-        let expected = [Some(Use::Read), Some(Use::Written), None, Some(Use::Read)];
-        assert_eq!(["read", "written", "foreign", "brief"].map(usage), expected);
-
-        Program::from_words(&["mv", "written", "late"], Limit::Total(Duration::from_secs(60)))
-            .current_dir(top.path())
-            .output()
-            .unwrap();
-        assert!(
-            opens
-                .take()
-                .into_keys()
-                .any(|(_, path)| path == top.path().join("late"))
-        );
+        let expected = [Some(Use::Read), Some(Use::Written), None];
+        assert_eq!(["read", "written", "foreign"].map(usage), expected);
+        assert!(later.contains_key(&top.path().join("late")));
     }
 }
