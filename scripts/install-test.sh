@@ -16,7 +16,8 @@ install -D --target-directory "$work/bin" "$CARGO_TARGET_DIR/debug/holdfast-lab"
 # A user has no prebuilt RocksDB.
 unset ROCKSDB_LIB_DIR ROCKSDB_STATIC
 commit=$(git rev-parse HEAD)
-CXX=$root/scripts/bin/holdfast-cxx cargo install --locked --root "$work" --git "file://$PWD" --rev "$commit" "$@" holdfast vip-agent
+CXX=$root/scripts/bin/holdfast-cxx cargo install --locked --root "$work" --git "file://$PWD" --rev "$commit" "$@" \
+    holdfast vip-agent holdfast-calls
 for program in holdfast vip-agent; do
     "$work/bin/$program" --version | grep --fixed-strings "(${commit:0:7}"
 done

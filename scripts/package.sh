@@ -3,7 +3,7 @@
 # Ubuntu and on later ones.
 # Usage: package.sh [--output PACKAGE] [BINARIES [PACKAGE]]
 # The package is written to cargo's target directory, unless PACKAGE names a file.
-# BINARIES is a directory that contains holdfast and vip-agent. Without it, they are built first.
+# BINARIES is a directory that contains holdfast, holdfast-calls and vip-agent. Without it, they are built first.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 [[ ${HOLDFAST_PROFILE:-} == dev ]] || export HOLDFAST_PROFILE=dist
@@ -27,7 +27,7 @@ work=$(mktemp --directory)
 trap 'rm -rf "$work"' EXIT
 source=$work/holdfast
 
-install -D --target-directory "$source/bin" "$binaries"/{holdfast,vip-agent}
+install -D --target-directory "$source/bin" "$binaries"/{holdfast,holdfast-calls,vip-agent}
 install -D --mode 644 deploy/needrestart.conf "$source/needrestart/holdfast.conf"
 cp --recursive deploy/debian "$source"
 cp deploy/systemd/holdfast.service "$source/debian/holdfast.service"

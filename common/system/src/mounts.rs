@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::safe_path::unless_missing;
+
 const DRBD_MAJOR: u32 = 147;
 /// These file systems keep nothing through a reboot, are shared between servers, or are Holdfast's own.
 const NOT_LOCAL: [&str; 19] = [
@@ -144,13 +146,24 @@ pub fn is_point(path: &Path) -> bool {
     own().is_ok_and(|table| table.iter().any(|mount| mount.point == path))
 }
 
-/// Returns true if this text of /etc/fstab mounts something at the mount's point during each boot.
-pub fn is_mounted_at_boot(fstab: &str, mount: &Mount) -> bool {
-    points_at_boot(fstab).any(|point| point == mount.point)
+/// Returns the points at which /etc/fstab or an enabled mount unit mounts something during each boot.
+pub fn points_at_boot() -> io::Result<Vec<PathBuf>> {
+    let text = |file: &Path| -> io::Result<String> {
+        let bytes = unless_missing(std::fs::read(file))?.unwrap_or_default();
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    };
+    let mut points = Vec::from_iter(points_in_fstab(&text("/etc/fstab".as_ref())?));
+    for unit in glob::glob("/etc/systemd/system/*/*.mount").expect("the pattern is valid") {
+        let settings = text(&unit?)?;
+        let values = settings.lines().filter_map(|line| line.split_once('='));
+        let named = values.filter(|(key, _)| key.trim() == "Where");
+        points.extend(named.map(|(_, point)| point.trim().into()));
+    }
+    points.retain(|point| point.is_absolute());
+    Ok(points)
 }
 
-/// Returns the points at which this text of /etc/fstab mounts something during each boot.
-pub fn points_at_boot(fstab: &str) -> impl Iterator<Item = PathBuf> {
+fn points_in_fstab(fstab: &str) -> impl Iterator<Item = PathBuf> {
     fstab
         .lines()
         .filter_map(|line| match Vec::from_iter(line.split_whitespace())[..] {

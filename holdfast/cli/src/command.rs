@@ -184,6 +184,7 @@ pub enum Config {
     Apply(configure::Apply),
     Update(configure::UpdateProfile),
     Timers(configure::SetTimers),
+    KeepCalls(configure::KeepCalls),
 }
 
 impl Command {
@@ -223,6 +224,7 @@ impl Command {
             Self::Config(Config::Apply(apply)) => return Ok(apply.run()?),
             Self::Config(Config::Update(update)) => update.run()?,
             Self::Config(Config::Timers(timers)) => timers.run()?,
+            Self::Config(Config::KeepCalls(keep)) => keep.run()?,
             Self::Doctor(doctor) => return Ok(doctor.run()?),
             Self::Generate(generate) => generate.run()?,
             Self::Config(Config::Validate { file, config, strict }) => {
@@ -241,7 +243,7 @@ impl Command {
         use holdfast_backup::commands::Backup;
         match self {
             Self::Setup(_) | Self::Join(_) | Self::Migrate(_) | Self::Leave(_) | Self::Cluster(_) => true,
-            Self::Config(config) => matches!(config, Config::Update(_) | Config::Timers(_)),
+            Self::Config(config) => matches!(config, Config::Update(_) | Config::Timers(_) | Config::KeepCalls(_)),
             Self::Backup(backup) => matches!(backup, Backup::Setup(_) | Backup::Restore(_)),
             Self::Drill(drill) => drill.all,
             Self::Pbx(pbx) => matches!(pbx, operate::Pbx::Restart { name: None, .. }),

@@ -65,7 +65,7 @@ impl Backups for BackupService {
         match fact.ok_or_else(|| Status::invalid_argument("the request is empty"))? {
             // The `commands::recorded` layer in front of this service has already added the command to the event
             // history.
-            Fact::Finished(_) => return Ok(Response::new(RecordAnswer {})),
+            Fact::Finished(_) | Fact::Calls(_) => return Ok(Response::new(RecordAnswer {})),
             Fact::Started(_) => register.set_value(Key::BackupCannotStart(&node), String::new()),
             Fact::CannotStart(why) => set_failure(register, Key::BackupCannotStart(&node), &why),
             // The daemon has already recorded this failure with a more exact reason, so that record stays.

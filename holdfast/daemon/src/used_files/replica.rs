@@ -47,6 +47,8 @@ pub(super) struct Replica {
     failures: BTreeMap<PathBuf, (String, u64)>,
     /// Each difference, and from when it is reported.
     differences: BTreeMap<PathBuf, (Difference, u64)>,
+    /// The mount points that have been seen above recorded paths.
+    points: BTreeSet<PathBuf>,
     /// The programs that must run because their sources have changed.
     generators: BTreeSet<&'static str>,
 }
@@ -119,13 +121,26 @@ impl Replica {
         self.disk.refresh(|path| self.record.entries.contains_key(path))
     }
 
+    /// Returns the points that lack the disk which they get at boot, or have had with a recorded path on it.
+    fn absent_disks(&mut self) -> io::Result<Vec<PathBuf>> {
+        let mounted = BTreeSet::from_iter(mounts::own()?.into_iter().map(|mount| mount.point));
+        self.points.extend(mounted.iter().cloned());
+        self.points.retain(|point| {
+            let mut later = self.record.entries.range(point.clone()..);
+            later.next().is_some_and(|(path, _)| path.starts_with(point))
+        });
+        let known = mounts::points_at_boot()?.into_iter().chain(self.points.iter().cloned());
+        Ok(known.filter(|point| !mounted.contains(point)).collect())
+    }
+
     /// Examines every recorded path on this server. Returns true if the record has changed, or a deleted path is back.
     /// During a package update, the files of packages keep their last state.
     pub(super) fn observe(&mut self, is_active: bool, is_updating: bool) -> bool {
         // The files of a disk that is not mounted have not been deleted.
-        let fstab = std::fs::read_to_string("/etc/fstab").unwrap_or_default();
-        let is_absent = |point: &PathBuf| is_active && point.is_absolute() && !mounts::is_point(point);
-        let absent = Vec::from_iter(mounts::points_at_boot(&fstab).filter(is_absent));
+        let absent = match is_active {
+            true => self.absent_disks().unwrap_or_else(|_| vec!["/".into()]),
+            false => Vec::new(),
+        };
         let before = self.record.entries.clone();
         let with_package = |(path, entry): (&PathBuf, &Entry)| (path.clone(), entry.wanted.package.clone());
         for (path, package) in Vec::from_iter(self.record.entries.iter().map(with_package)) {

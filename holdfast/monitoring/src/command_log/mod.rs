@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 
 use crate::events::{Draft, kind};
 use crate::monitor::Monitor;
-use requests::{Effect, effect};
+use requests::{Effect, effect, reported_event};
 
 /// The largest request that is read here. It equals gRPC's own limit.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
@@ -59,7 +59,11 @@ async fn record(State(monitor): State<Arc<Monitor>>, request: Request, next: Nex
     let Ok(bytes) = axum::body::to_bytes(body, REQUEST_BYTES_MAX).await else {
         return Status::invalid_argument("the request is incomplete or too long").into_http();
     };
-    let described = bytes.get(FRAME_HEADER_BYTES..).and_then(describe);
+    let message = bytes.get(FRAME_HEADER_BYTES..);
+    if let Some(event) = message.and_then(|message| reported_event(head.uri.path(), message)) {
+        monitor.record(event);
+    }
+    let described = message.and_then(describe);
     let mut request = Request::from_parts(head, Body::from(bytes));
     let Some(described) = described else {
         return next.run(request).await;

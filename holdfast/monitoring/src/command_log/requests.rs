@@ -1,10 +1,12 @@
 //! Declares the effect of every gRPC request. For a request that an operator's command sends, it reconstructs that
 //! command line for the event history.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
-use holdfast_health::status::Key;
+use holdfast_health::catalog::Severity;
+use holdfast_health::status::{Key, words};
 use holdfast_proto::configure::ApplyRequest;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::{ChangeRequest, CheckRequest, OrderRequest, SwitchoverRequest, WaitingOrder};
@@ -20,6 +22,8 @@ use holdfast_proto::snapshot::{CreateRequest, DeleteRequest, RecordRequest};
 use holdfast_proto::software::{AcceptRequest, RecheckRequest};
 use holdfast_system::escape;
 use prost::Message;
+
+use crate::events::{Draft, kind};
 
 /// An event names this many paths, and counts the others.
 const PATHS_SHOWN: usize = 8;
@@ -278,7 +282,30 @@ fn backup_record(bytes: &[u8]) -> Option<Described> {
         }),
         // These need no event: the snapshot of a manual backup is recorded, and failures are reported as problems.
         Fact::Started(_) | Fact::CannotStart(_) | Fact::Failed(_) => None,
+        Fact::Calls(_) => None,
     }
+}
+
+/// Returns the event that a request reports, if it is no command.
+pub(super) fn reported_event(path: &str, bytes: &[u8]) -> Option<Draft> {
+    let request = RecordRequest::decode(bytes)
+        .ok()
+        .filter(|_| path == "/holdfast.snapshot.Backups/Record")?;
+    let Fact::Calls(calls) = request.fact? else { return None };
+    let reasons = BTreeMap::from_iter(calls.ended.iter().map(|(why, count)| (escape::printable(why), *count)));
+    let ended: u64 = reasons.values().copied().map(u64::from).sum();
+    let mut message = format!("{} kept, {ended} ended", words::count(calls.kept.into(), "call"));
+    if ended > 0 {
+        let each = Vec::from_iter(reasons.iter().map(|(why, count)| format!("{why} ({count})")));
+        message = format!("{message}: {}", each.join("; "));
+    }
+    let draft = Draft::new(kind::CALLS_RESTORED, Severity::Info, message);
+    Some(
+        draft
+            .with("kept", calls.kept)
+            .with("ended", ended)
+            .with("reasons", serde_json::json!(reasons)),
+    )
 }
 
 /// Returns the commands that give the orders in this request, such as `pbx stop` or `node drain n2`.

@@ -21,6 +21,7 @@ pub mod kind {
     pub(crate) const PROBLEM_RAISED: &str = "problem-raised";
     pub(crate) const PROBLEM_CLEARED: &str = "problem-cleared";
     pub(crate) const UNIT_RESTARTED: &str = "unit-restarted";
+    pub(crate) const CALLS_RESTORED: &str = "calls-restored";
     pub(crate) const REPAIR: &str = "repair";
     pub(crate) const RESYNC_STARTED: &str = "resync-started";
     pub(crate) const RESYNC_FINISHED: &str = "resync-finished";

@@ -35,7 +35,7 @@ use crate::commands::init::{Placeholders, Profile, addresses, parse};
 use crate::migrate::{Data, probes, projects};
 use crate::paths::replicated_directories;
 use crate::procedures::migrate::{Migration, NAME, add_directories, convert_links, lists_links};
-use crate::profile::Profile as Definition;
+use crate::profile::{Profile as Definition, calls};
 use crate::{import, timers, unit_check};
 
 /// Take a running PBX into the cluster, on the server where it runs. This interrupts calls once
@@ -72,6 +72,9 @@ pub struct Migrate {
     /// The shell command that starts it again if the migration is undone [default: start the services and containers that ran]
     #[arg(long, value_name = "COMMAND", requires = "stop")]
     start: Option<String>,
+    /// With Asterisk or FreePBX: keep calls through a failover, as `holdfast config keep-calls on` does [default: a question at a terminal]
+    #[arg(long, requires = "profile")]
+    keep_calls: bool,
     /// Only check whether the migration can begin, and show its steps
     #[arg(long)]
     dry_run: bool,
@@ -238,7 +241,9 @@ impl Migrate {
             &config,
             is_bound.then(discovery).transpose()?.map(|found| found.classes()),
         )?;
-        let restores_calls = timers::restores_calls(&discovery()?.units, self.profile.as_ref());
+        let units = discovery()?.units;
+        let keeps_calls = self.keeps_calls(&config, &units)?;
+        let restores_calls = keeps_calls || timers::restores_calls(&units, self.profile.as_ref());
         let corrected = timers::corrected(&config, timers::is_virtual_machine(), restores_calls);
         let text = match &corrected {
             Some(timers) => edit::with_timers(&config.file, &text, timers)?,
@@ -256,7 +261,10 @@ impl Migrate {
             request: &|data| {
                 let discovery = discovery()?;
                 let request = self.request(&config, &text, data, &discovery)?;
-                let text = discovery.with_required_files(&config.file, &request.text)?;
+                let mut text = discovery.with_required_files(&config.file, &request.text)?;
+                if keeps_calls {
+                    text = calls::switched(&config, &text, true)?;
+                }
                 Ok(MigrateRequest { text, ..request })
             },
             with_classes: (with_classes.classes != config.classes || corrected.is_some()).then(|| text.clone()),
@@ -269,6 +277,20 @@ impl Migrate {
             return Ok(());
         }
         self.print_next_steps(data)
+    }
+
+    /// Returns true if the operator wants Asterisk's calls to be kept. A script gets no question.
+    fn keeps_calls(&self, config: &Config, units: &[Unit]) -> Result<bool> {
+        let may_ask = calls::is_possible(units) && self.profile.is_some() && !self.yes && !self.dry_run;
+        let mut is_wanted = self.keep_calls;
+        if !is_wanted && may_ask && question::is_at_terminal() {
+            say(calls::EXPLANATION)?;
+            is_wanted = question::confirm("Keep calls?")?;
+        }
+        if is_wanted {
+            calls::ensure_ready(config, units)?;
+        }
+        Ok(is_wanted)
     }
 
     /// Prints what is left for the operator after a successful migration, and the cluster's health.
@@ -301,6 +323,9 @@ impl Migrate {
         let status = block_on(settled_status(&config))?;
         for lack in crate::doctor::lacks(&config, Some(&status)) {
             say(&format!("{} {}", lack.what, lack.advice))?;
+        }
+        if calls::is_possible(&config.units) && !calls::is_on(&config.units) {
+            say("Calls end in a failover. To keep them, run `holdfast config keep-calls on`.")?;
         }
         say("Make a test call, then test a failover with `holdfast drill`.")?;
         cluster::show_verdict(&status)

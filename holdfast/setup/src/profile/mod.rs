@@ -5,6 +5,7 @@
 //! A profile may extend a built-in one, so a `Profile` is a list of *layers*, one for each directory. Units and files
 //! are templates with placeholders such as `{vip}`, which the caller's `fill` function replaces.
 
+pub(crate) mod calls;
 mod directories;
 mod mistakes;
 #[cfg(test)]

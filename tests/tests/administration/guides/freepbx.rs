@@ -93,6 +93,7 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     sh(n1, "sleep 2; rm /var/lib/asterisk/holdfast.crontab");
     wait_output(n1, "cat /var/lib/asterisk/holdfast.crontab", "/var/tmp/job");
     ordinary::wait_ok(n1);
+    stock_updates::raise_nothing(n1, n2, "apache2 cron mariadb-server tftpd-hpa");
     assert!(!sh(n1, "holdfast events").contains("unit-local-data"));
     sh(
         n1,

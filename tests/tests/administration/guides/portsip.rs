@@ -131,6 +131,8 @@ fn the_readme_leads_from_one_server_to_a_passed_drill_and_back() {
     wait_output(active(&machines), COUNT, "18");
     sh(n1, &format!("! grep {VIP} /etc/network/interfaces && holdfast wait"));
 
+    stock_updates::raise_nothing(active(&machines), n1, "containerd firewalld");
+
     // The replacement machine has another address, and has Docker and firewalld but nothing of PortSIP.
     sh(
         n3,

@@ -14,6 +14,9 @@ fn setup_starts_kamailio() {
         active(&machines),
         &format!("{add_subscribers}\nholdfast wait; holdfast status"),
     );
+    let node = active(&machines);
+    let standby = machines.all().iter().find(|it| it.name() != node.name()).unwrap();
+    stock_updates::raise_nothing(node, standby, "kamailio rtpengine-daemon redis-server");
     an_upgrade_of_postgresql_keeps_the_subscribers(active(&machines));
     calls_work_as_soon_as_rtpengine_answers_again(&machines);
     kamailio_is_restarted_if_it_stands_still_but_not_if_it_waits(active(&machines));

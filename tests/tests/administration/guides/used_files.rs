@@ -140,6 +140,23 @@ fn a_standby_gets_what_the_pbx_uses_and_status_names_the_rest_before_a_move() {
     wait_output(n2, "tool && cat /srv/disk/rates", "rates");
     sh(n1, "rm /srv/disk/rates; holdfast drill --dry-run; sleep 3");
     sh(n2, "test -e /srv/disk/rates");
+    sh(
+        n1,
+        "mv /etc/fstab /root; mkdir /etc/fstab; holdfast drill --dry-run; sleep 3",
+    );
+    sh(n2, "test -e /srv/disk/rates");
+    sh(
+        n1,
+        "rmdir /etc/fstab; mv /root/fstab /etc; mkdir /srv/card; echo rates >/srv/card/rates",
+    );
+    call(n1, "cat /srv/card/rates");
+    wait_output(n2, "cat /srv/card/rates", "rates");
+    sh(
+        n1,
+        "mount --bind /srv/card /srv/card; holdfast drill --dry-run; umount /srv/card; rm /srv/card/rates",
+    );
+    sh(n1, "holdfast drill --dry-run; sleep 3");
+    sh(n2, "test -e /srv/card/rates");
     wait_ok(n1);
 
     // Without dpkg's database, nobody knows which files may be copied.

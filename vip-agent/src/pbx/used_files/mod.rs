@@ -233,10 +233,10 @@ impl Recorder {
     ) -> BTreeMap<String, BTreeSet<PathBuf>> {
         let host = mounts::own().unwrap_or_default();
         // A disk that a job mounts for a while is not watched, because a waiting event would keep it from unmounting.
-        let at_boot = std::fs::read_to_string("/etc/fstab").unwrap_or_default();
+        let at_boot = mounts::points_at_boot().unwrap_or_default();
         for mount in host
             .iter()
-            .filter(|mount| self.is_disk(mount) && mounts::is_mounted_at_boot(&at_boot, mount))
+            .filter(|mount| self.is_disk(mount) && at_boot.contains(&mount.point))
         {
             // The next look tries again.
             let _ = recording.opens.as_ref().map(|opens| opens.watch(mount));

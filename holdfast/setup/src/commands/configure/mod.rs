@@ -2,6 +2,7 @@
 
 mod apply;
 mod diff;
+mod keep_calls;
 mod timers;
 mod update;
 
@@ -21,7 +22,7 @@ use tonic::transport::Channel;
 pub use apply::Apply;
 pub use diff::Diff;
 use holdfast_cluster::terminal::target::Target;
-pub use {timers::SetTimers, update::UpdateProfile};
+pub use {keep_calls::KeepCalls, timers::SetTimers, update::UpdateProfile};
 
 /// The largest answer that is accepted. It fits the settings of three nodes, each from a file of the largest size.
 const ANSWER_BYTES_MAX: usize = 64 << 20;

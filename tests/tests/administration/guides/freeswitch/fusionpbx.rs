@@ -116,6 +116,8 @@ fn a_stand_in_for_fusionpbx_moves_with_its_database_and_its_services() {
     survive(&calls, "start", || ());
     assert!(0 < beginning && beginning < so_far && so_far < size(&format!("{RECORDINGS}/101.mp3")));
 
+    stock_updates::raise_nothing(n1, n2, "nginx postgresql-common");
+
     // A standby with another PostgreSQL cannot open the data.
     let rename = |from: &str, to: &str| {
         sh(

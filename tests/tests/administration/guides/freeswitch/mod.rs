@@ -85,7 +85,7 @@ fn account(number: usize) -> Account {
 }
 
 /// Answers the PBX's requests during the event, and checks that all calls go on afterwards.
-fn survive<T>(calls: &[[PbxCall<'_>; 2]], name: &str, event: impl FnOnce() -> T + Send) {
+pub(super) fn survive<T>(calls: &[[PbxCall<'_>; 2]], name: &str, event: impl FnOnce() -> T + Send) {
     let began = now();
     std::thread::scope(|scope| {
         let cause = scope.spawn(|| {

@@ -1,0 +1,240 @@
+//! The main loop. It gives the keeper its inputs, and carries out the effects.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use holdfast_proto::snapshot::backups_client::BackupsClient;
+use holdfast_proto::snapshot::record_request::Fact;
+use holdfast_proto::snapshot::{RecordRequest, RestoredCalls};
+use holdfast_system::clock::{boottime_ms, unix_ms};
+use holdfast_system::safe_path::{RootedPath, unless_missing};
+use tokio::net::UnixListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::ledger_file::LedgerFile;
+use super::manager_link::{self, News};
+use super::netfilter::{self, Netfilter};
+use super::rules::Rules;
+use crate::keeper::{Effects, Input, Keeper, Ledger, Report};
+use crate::wire::ami::Message;
+
+const TICK: Duration = Duration::from_millis(100);
+const IDLE_TICK: Duration = Duration::from_secs(1);
+const CHECK_RULES_EVERY_MS: u64 = 5000;
+/// vip-agent stops this unit and Asterisk at the same time, and the ledger is valid only if Asterisk ends first.
+const OUTLAST_ASTERISK_MS: u64 = 5000;
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// The directory for the ledger
+    #[arg(long, value_name = "DIR", env = "HOLDFAST_MOUNT")]
+    mount: PathBuf,
+    /// The name of this node
+    #[arg(long, value_name = "NAME", env = "HOLDFAST_NODE")]
+    node: String,
+    /// The VIPs, separated by spaces. Only their address families matter
+    #[arg(long, value_name = "ADDRESSES", env = "HOLDFAST_VIPS")]
+    vips: String,
+}
+
+/// What keeps the program from its work. Each text continues the sentence "Calls would end, because".
+#[derive(Default)]
+struct Problems {
+    manager: Option<String>,
+    rules: Option<String>,
+    ledger: Option<String>,
+}
+
+fn note(slot: &mut Option<String>, outcome: Result<()>) {
+    let problem = outcome
+        .err()
+        .map(|error| holdfast_system::escape::printable(&format!("{error:#}")));
+    if let Some(new) = problem.as_ref().filter(|_| problem != *slot) {
+        warn!("{new}");
+    }
+    *slot = problem;
+}
+
+struct Driver {
+    keeper: Keeper,
+    file: LedgerFile,
+    netfilter: Netfilter,
+    rules: Vec<Rules>,
+    rules_checked_ms: u64,
+    actions: Option<mpsc::UnboundedSender<String>>,
+    problems: Problems,
+    daemon: PathBuf,
+}
+
+pub async fn run(options: Options, settings: &Path, daemon: &Path) -> Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    // Only one process can open this, so it also guards the ledger and the socket.
+    let netfilter = Netfilter::open().context("opening NFLOG and NFQUEUE")?;
+    let file = LedgerFile::open(&options.mount).context("opening the mount")?;
+    let ledger = file.read().unwrap_or_else(|error| {
+        warn!("ignoring the ledger, whose calls will get no BYE: {error:#}");
+        Ledger::default()
+    });
+    let socket = super::own_socket(daemon);
+    unless_missing(RootedPath::entry(&socket)?.remove_file())?;
+    let listener = UnixListener::bind(&socket).context("listening for probes")?;
+    let mut families = Vec::from_iter(options.vips.split(' ').map(|vip| vip.contains(':')));
+    families.sort_unstable();
+    families.dedup();
+    let mut driver = Driver {
+        keeper: Keeper::new(ledger, &options.node, rand::random(), unix_ms()),
+        file,
+        netfilter,
+        rules: families.into_iter().map(Rules::new).collect(),
+        rules_checked_ms: 0,
+        actions: None,
+        problems: Problems::default(),
+        daemon: daemon.to_owned(),
+    };
+    let (sender, mut news) = mpsc::channel(1024);
+    tokio::spawn(manager_link::run(settings.to_owned(), sender));
+
+    let mut stop_at_ms = None;
+    let mut inputs = Vec::new();
+    loop {
+        driver.step(inputs)?;
+        if stop_at_ms.is_some_and(|time_ms| driver.actions.is_none() || boottime_ms() >= time_ms) {
+            return driver.stop();
+        }
+        let mut received = Vec::new();
+        inputs = Vec::new();
+        tokio::select! {
+            packets = driver.netfilter.receive() => inputs = packets.context("reading packets")?,
+            _ = news.recv_many(&mut received, 64) => {}
+            Ok((stream, _)) = listener.accept() => {
+                let Problems { manager, rules, ledger } = &driver.problems;
+                let problem = [manager, rules, ledger].into_iter().flatten().next();
+                // The prober may have given up.
+                let _ = stream.into_std()?.write_all(problem.map_or("", String::as_str).as_bytes());
+            }
+            _ = terminate.recv() => stop_at_ms = Some(boottime_ms() + OUTLAST_ASTERISK_MS),
+            () = sleep(if driver.keeper.has_calls() { TICK } else { IDLE_TICK }) => {}
+        }
+        for item in received {
+            driver.take_news(item, &mut inputs);
+        }
+    }
+}
+
+impl Driver {
+    fn take_news(&mut self, news: News, inputs: &mut Vec<Input>) {
+        match news {
+            News::Connected(actions) => {
+                self.actions = Some(actions);
+                self.problems.manager = None;
+                inputs.push(Input::Connected);
+            }
+            News::Messages(messages) => inputs.extend(messages.into_iter().map(Input::Manager)),
+            News::Disconnected => {
+                self.actions = None;
+                inputs.push(Input::Disconnected);
+            }
+            News::Failed(error) => {
+                note(&mut self.problems.manager, Err(error));
+                inputs.push(Input::Unwatched);
+            }
+            News::Absent => {
+                let text = "Asterisk's manager interface does not listen. If Asterisk runs, run `asterisk -rx 'manager reload'`";
+                self.problems.manager = Some(text.to_owned());
+            }
+        }
+    }
+
+    fn step(&mut self, inputs: Vec<Input>) -> Result<()> {
+        let Effects {
+            store,
+            diverts_more,
+            verdicts,
+            datagrams,
+            actions,
+            report,
+        } = self.keeper.step(unix_ms(), inputs);
+        if let Some(change) = store {
+            let written = self.file.write(&change, self.keeper.ledger());
+            if written.is_err() {
+                // An outdated ledger could connect the wrong parties.
+                self.file
+                    .remove()
+                    .context("the ledger can be neither written nor removed")?;
+            }
+            note(
+                &mut self.problems.ledger,
+                written.context("the ledger cannot be written"),
+            );
+        }
+        if diverts_more || boottime_ms() >= self.rules_checked_ms + CHECK_RULES_EVERY_MS {
+            let ensured = self
+                .rules
+                .iter_mut()
+                .try_for_each(|rules| rules.ensure(self.keeper.diverted()));
+            note(
+                &mut self.problems.rules,
+                ensured.context("the packet rules are gone, and cannot be added"),
+            );
+            self.rules_checked_ms = boottime_ms();
+        }
+        for (id, goes_on) in verdicts {
+            self.netfilter.decide(id, goes_on).context("deciding about a packet")?;
+        }
+        for (datagram, direction) in datagrams {
+            // SIP repeats what is lost.
+            if let Err(error) = netfilter::send(&datagram, direction) {
+                warn!(%error, "cannot send from {} to {}", datagram.source, datagram.destination);
+            }
+        }
+        if let Some(sender) = self.actions.as_ref().filter(|_| !actions.is_empty()) {
+            // If the connection has ended, the news of that follows.
+            let _ = sender.send(actions.iter().map(Message::to_text).collect());
+        }
+        if let Some(report) = report {
+            tokio::spawn(record(self.daemon.clone(), report));
+        }
+        Ok(())
+    }
+
+    fn stop(mut self) -> Result<()> {
+        if self.actions.is_some() {
+            self.step(vec![Input::Unwatched])?;
+        }
+        self.rules
+            .iter()
+            .try_for_each(Rules::remove)
+            .context("removing the packet rules")
+    }
+}
+
+/// Adds the outcome to the cluster's events.
+async fn record(daemon: PathBuf, report: Report) {
+    let ended = report
+        .ended
+        .iter()
+        .map(|(reason, count)| (reason.text().to_owned(), *count));
+    let calls = RestoredCalls {
+        kept: report.kept,
+        ended: ended.collect(),
+    };
+    info!(calls.kept, ?calls.ended, "restored Asterisk's calls");
+    let send = async {
+        let mut client = BackupsClient::connect(format!("unix://{}", daemon.display())).await?;
+        anyhow::Ok(
+            client
+                .record(RecordRequest {
+                    fact: Some(Fact::Calls(calls)),
+                })
+                .await?,
+        )
+    };
+    if let Err(error) = send.await {
+        warn!("cannot add that to the events: {error:#}");
+    }
+}

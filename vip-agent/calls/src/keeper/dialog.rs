@@ -1,0 +1,259 @@
+//! SIP dialogs as their far ends know them, learned from the packets on the network.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::wire::sdp::{self, Media};
+use crate::wire::sip::{Message, Start, tag, uri};
+use crate::wire::udp::{Datagram, Direction};
+
+/// The branches of this program's own requests begin with this.
+pub(super) const OWN_BRANCH: &str = "z9hG4bKholdfast";
+/// Asterisk's first request in a dialog has a random number below this.
+const FIRST_CSEQ_MAX: u32 = 40_000;
+/// At least this many unanswered INVITEs are remembered, and at most twice as many.
+const INVITES_MAX: usize = 5000;
+/// The limit on the headers that are remembered of one of them.
+const INVITE_BYTES_MAX: usize = 1000;
+
+/// A SIP message with its way.
+#[derive(Debug, Clone)]
+pub(super) struct Packet {
+    pub(super) message: Message,
+    pub(super) direction: Direction,
+    /// Asterisk's address, and that of the next hop.
+    pub(super) here: SocketAddr,
+    pub(super) peer: SocketAddr,
+}
+
+impl Packet {
+    pub(super) fn parse(datagram: &Datagram, direction: Direction) -> Option<Self> {
+        let (here, peer) = match direction {
+            Direction::Inward => (datagram.destination, datagram.source),
+            Direction::Outward => (datagram.source, datagram.destination),
+        };
+        let message = Message::parse(&datagram.payload)?;
+        Some(Self {
+            message,
+            direction,
+            here,
+            peer,
+        })
+    }
+
+    pub(super) fn to_datagram(&self) -> Datagram {
+        let (source, destination) = match self.direction {
+            Direction::Inward => (self.peer, self.here),
+            Direction::Outward => (self.here, self.peer),
+        };
+        let payload = self.message.to_bytes();
+        Datagram {
+            source,
+            destination,
+            payload,
+        }
+    }
+
+    /// Returns a response that goes back where this request came from.
+    pub(super) fn response(&self, code: u16, reason: &str) -> Self {
+        Self {
+            message: self.message.response(code, reason),
+            direction: match self.direction {
+                Direction::Inward => Direction::Outward,
+                Direction::Outward => Direction::Inward,
+            },
+            ..*self
+        }
+    }
+
+    /// Returns true if Asterisk has begun the transaction.
+    fn is_from_here(&self) -> bool {
+        (self.direction == Direction::Outward) == self.message.code().is_none()
+    }
+
+    /// Returns the names of the headers that have Asterisk's address and that of the far end.
+    fn party_headers(&self) -> (&'static str, &'static str) {
+        if self.is_from_here() {
+            ("From", "To")
+        } else {
+            ("To", "From")
+        }
+    }
+
+    pub(super) fn local(&self) -> &str {
+        self.message.header(self.party_headers().0)
+    }
+
+    pub(super) fn remote(&self) -> &str {
+        self.message.header(self.party_headers().1)
+    }
+
+    /// Moves the message into another dialog.
+    pub(super) fn set_dialog(&mut self, call_id: &str, local: &str, remote: &str) {
+        let (local_header, remote_header) = self.party_headers();
+        self.message.set("Call-ID", call_id);
+        self.message.set(local_header, local);
+        self.message.set(remote_header, remote);
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Dialog {
+    pub(super) call_id: String,
+    /// The values of From and To in Asterisk's requests.
+    pub(super) local: String,
+    pub(super) remote: String,
+    pub(super) routes: Vec<String>,
+    /// The far end's Contact.
+    pub(super) target: String,
+    pub(super) here: SocketAddr,
+    /// Where Asterisk has last sent a message.
+    pub(super) peer: SocketAddr,
+    /// No request of Asterisk has had a higher number.
+    pub(super) cseq: u32,
+    /// The value of `o=` in Asterisk's last session description.
+    pub(super) origin: String,
+    pub(super) media: Media,
+    /// One side has sent BYE.
+    pub(super) is_closing: bool,
+    pub(super) answered_unix_ms: u64,
+}
+
+impl Dialog {
+    pub(super) fn has(&self, packet: &Packet) -> bool {
+        tag(packet.local()) == tag(&self.local) && tag(packet.remote()) == tag(&self.remote)
+    }
+
+    /// Learns from a message of this dialog. Returns true if the dialog is over.
+    pub(super) fn observe(&mut self, packet: &Packet) -> bool {
+        let message = &packet.message;
+        let is_accepted = message.code().is_none_or(|code| code < 300);
+        if packet.direction == Direction::Outward {
+            self.peer = packet.peer;
+            if packet.is_from_here() {
+                self.cseq = self.cseq.max(message.cseq);
+            }
+            if let Some(origin) = sdp::value(&message.body, "o=") {
+                self.origin = origin.to_owned();
+            }
+        } else if is_accepted
+            && ["INVITE", "UPDATE"].contains(&&*message.method)
+            && !message.header("Contact").is_empty()
+        {
+            self.target = uri(message.header("Contact")).to_owned();
+        }
+        // An offer may be refused, so only a successful response or an ACK tells what the session is.
+        if is_accepted && (message.code().is_some() || message.method == "ACK") && message.method != "OPTIONS" {
+            self.media = sdp::media(&message.body).unwrap_or(self.media);
+        }
+        self.is_closing |= message.method == "BYE";
+        message.method == "BYE" && matches!(message.code(), Some(200..300 | 481))
+    }
+
+    /// Addresses a request to the far end.
+    pub(super) fn address(&self, request: &mut Packet) {
+        request.set_dialog(&self.call_id, &self.local, &self.remote);
+        request.message.start = Start::Request {
+            uri: self.target.clone(),
+        };
+        request.message.remove("Route");
+        for route in &self.routes {
+            request.message.add("Route", format!("<{route}>"));
+        }
+    }
+
+    /// Returns a request of this program in the name of Asterisk. It is the same each time.
+    pub(super) fn request(&self, method: &str, cseq: u32) -> Packet {
+        let mut packet = Packet {
+            message: Message::request(method, "", cseq),
+            direction: Direction::Outward,
+            here: self.here,
+            peer: self.peer,
+        };
+        let branch = format!("{OWN_BRANCH}{}{method}{cseq}", tag(&self.local));
+        packet
+            .message
+            .add("Via", format!("SIP/2.0/UDP {};rport;branch={branch}", self.here));
+        self.address(&mut packet);
+        packet
+    }
+
+    /// Returns the ACK for a final response to an INVITE.
+    pub(super) fn acknowledge(&self, response: &Message) -> Packet {
+        let mut packet = self.request("ACK", response.cseq);
+        if response.code() >= Some(300) {
+            packet.message.set("Via", response.header("Via"));
+        }
+        packet
+    }
+}
+
+/// An INVITE by its Call-ID, the tag in its From, and whether Asterisk has sent it.
+type InviteKey = (String, String, bool);
+
+/// The INVITEs that have no final response yet, each with what its response will not repeat. That is the origin of
+/// one that Asterisk has sent, and the Contact of any other.
+#[derive(Default)]
+pub(super) struct Invites {
+    recent: BTreeMap<InviteKey, String>,
+    older: BTreeMap<InviteKey, String>,
+}
+
+impl Invites {
+    /// Learns from a message that belongs to no known dialog. Returns the dialog that it establishes, if any.
+    pub(super) fn observe(&mut self, packet: &Packet, now_ms: u64) -> Option<Dialog> {
+        let message = Some(&packet.message).filter(|message| message.method == "INVITE")?;
+        let is_from_here = packet.is_from_here();
+        let key = (
+            message.call_id().to_owned(),
+            tag(message.header("From")).to_owned(),
+            is_from_here,
+        );
+        let contact = uri(message.header("Contact"));
+        let Some(code) = message.code() else {
+            let origin = sdp::value(&message.body, "o=").unwrap_or_default();
+            let kept = if is_from_here { origin } else { contact };
+            if tag(message.header("To")).is_empty() && key.0.len() + key.1.len() + kept.len() <= INVITE_BYTES_MAX {
+                if self.recent.len() >= INVITES_MAX {
+                    self.older = std::mem::take(&mut self.recent);
+                }
+                self.recent.insert(key, kept.to_owned());
+            }
+            return None;
+        };
+        // A challenge may be repeated after the next INVITE, which must stay known.
+        if code < 200 || code == 401 || code == 407 {
+            return None;
+        }
+        let kept = self
+            .recent
+            .remove(&key)
+            .or(self.older.remove(&key))
+            .filter(|_| code < 300)?;
+        let mut dialog = Dialog {
+            call_id: key.0,
+            local: packet.local().to_owned(),
+            remote: packet.remote().to_owned(),
+            routes: message.uris("Record-Route"),
+            target: String::new(),
+            here: packet.here,
+            peer: packet.peer,
+            cseq: FIRST_CSEQ_MAX,
+            origin: String::new(),
+            media: Media::Audio,
+            is_closing: false,
+            answered_unix_ms: now_ms,
+        };
+        if is_from_here {
+            dialog.routes.reverse();
+            dialog.cseq = message.cseq;
+            dialog.origin = kept;
+        } else {
+            dialog.target = kept;
+        }
+        dialog.observe(packet);
+        Some(dialog)
+    }
+}
