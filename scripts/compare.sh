@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Takes Holdfast, and DRBD with Pacemaker, through the same faults in three user-mode Linux guests.
-# Usage: compare.sh [--quick] [OPTION...]; `holdfast-compare run --help` lists the options.
+# Usage: compare.sh [--quick | --short-speed] [OPTION...]; `holdfast-compare run --help` lists the options.
 # A whole run saves each row in the target directory, and resumes from there. A quick run causes one fault and saves nothing, and
-# its timers are long enough for the quick build.
+# its timers are long enough for the quick build. --short-speed is the same with one short round of speed in place of the fault.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh
@@ -15,6 +15,9 @@ trap 'sysctl --quiet --write vm.max_map_count="$maps"; rm -rf "$scratch"' EXIT
 if [[ ${1:-} == --quick ]]; then
     shift
     options=(--results "$scratch/rows" --only power-failure --slowdown 6)
+elif [[ ${1:-} == --short-speed ]]; then
+    shift
+    options=(--results "$scratch/rows" --short-speed --slowdown 6)
 else
     options=(--results "$CARGO_TARGET_DIR/compare.jsonl" --svg "$PWD/docs/comparison.svg")
     # The chart that an earlier run has written is no change to the harness.

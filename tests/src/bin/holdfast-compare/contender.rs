@@ -9,6 +9,7 @@
 //! | `forget-failures` | the serving guest | Keeps one row's failures from counting in the next. |
 //! | `move GUEST` | the serving guest | Moves the PBX, and waits for that. |
 //! | `write-behind` | the serving guest | Lets writes to recordings return from memory. Only Holdfast has this step. |
+//! | `check-flushes` | n1 and n2 | Succeeds if DRBD flushes its data and its metadata. Only the rivals have this step. |
 //! | `volume` | each guest | Prints where the file system with the PBX's data is mounted, if it is. |
 //! | `describe`, `versions` | any guest | Print the cluster's state, and the programs' versions. |
 

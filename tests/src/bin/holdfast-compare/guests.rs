@@ -18,6 +18,7 @@ use holdfast_tests::clock::{Deadline, pause, wait_for};
 use holdfast_tests::lab::netns::Netns;
 use holdfast_tests::process::run_ok;
 use parking_lot::{Mutex, MutexGuard};
+use rustix::fs::{XattrFlags, setxattr};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use rustix::thread::CpuSet;
 
@@ -111,6 +112,14 @@ impl Guests {
         self.file(guest, "data")
     }
 
+    /// Makes each further flush of the guest's data disk take at least this long. `slow-flush.c` reads the attribute.
+    pub(crate) fn set_flush_time(&self, guest: usize, time: Duration) -> Result<()> {
+        let disk = self.data_disk(guest);
+        let flush_us = time.as_micros().to_string();
+        setxattr(&disk, "user.flush_us", flush_us.as_bytes(), XattrFlags::empty())
+            .with_context(|| format!("setting an extended attribute of {}", disk.display()))
+    }
+
     fn on_switch(&self, script: &str) -> Result<()> {
         let mut command = Command::new("sh");
         self.netns.enter(command.args(["-ec", script]))?;
@@ -197,6 +206,7 @@ impl Guests {
             .args([0, 1].map(|net| {
                 format!("vec{net}:transport=tap,ifname={name}-{net},depth=128,gro=1,mac=02:00:00:00:0{net}:0{guest}")
             }))
+            .env("LD_PRELOAD", &self.image.slow_flush)
             .stdin(Stdio::null())
             .stdout(console.try_clone()?)
             .stderr(console)

@@ -12,11 +12,14 @@ use holdfast_tests::process::run_ok;
 pub(crate) struct Image {
     pub kernel: PathBuf,
     pub root: PathBuf,
+    /// The library that is compiled from `slow-flush.c`.
+    pub slow_flush: PathBuf,
 }
 
 /// Runs in a mount namespace of its own, so that its mount ends with it.
 const ASSEMBLE: &str = r#"
     system=$1 kernel=$2 program=$3 directory=$4
+    cc -shared -fPIC -O2 -o "$directory/slow-flush.so" src/bin/holdfast-compare/slow-flush.c
     mkfs.ext4 -q -d "$system" "$directory/root.img" 3G
     mkdir "$directory/mnt"
     mount -o loop "$directory/root.img" "$directory/mnt"
@@ -40,6 +43,7 @@ impl Image {
         Ok(Self {
             kernel: kernel.to_owned(),
             root: directory.join("root.img"),
+            slow_flush: directory.join("slow-flush.so"),
         })
     }
 }

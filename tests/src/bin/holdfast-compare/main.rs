@@ -2,6 +2,7 @@
 
 mod contender;
 mod fault;
+mod flushes;
 mod guests;
 mod hang;
 mod image;
@@ -58,6 +59,15 @@ enum Part {
         #[arg(long)]
         synced: bool,
     },
+    /// Internal. Prints the synced appends per second.
+    #[command(hide = true)]
+    Append { directory: PathBuf, seconds: u64 },
+    /// Internal. Prints the voicemails per second.
+    #[command(hide = true)]
+    StoreVoicemails { directory: PathBuf, seconds: u64 },
+    /// Internal. Prints how many milliseconds a flush of this block device takes.
+    #[command(hide = true)]
+    TimeFlush { device: PathBuf },
     /// Internal. Hangs these processes until it is killed.
     #[command(hide = true)]
     Hang {
@@ -83,6 +93,9 @@ struct Options {
     /// Causes only these faults, once each, and measures no speed.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Fault>,
+    /// Causes no faults, and measures one round of speed with shorter workloads.
+    #[arg(long, conflicts_with = "only")]
+    short_speed: bool,
     /// Lengthens the timers of Holdfast and of the tuned rival by this factor, for guests that are too slow.
     #[arg(long, default_value_t = 1, overrides_with = "slowdown", value_parser = clap::value_parser!(u32).range(1..=6))]
     slowdown: u32,
@@ -102,12 +115,21 @@ fn main() -> ExitCode {
             directory,
             seconds,
             synced,
-        } => {
-            ledger::measure_recordings(&directory, Duration::from_secs(seconds), synced).map(|rate| println!("{rate}"))
+        } => ledger::measure_recordings(&directory, Duration::from_secs(seconds), synced).map(print_figure),
+        Part::Append { directory, seconds } => {
+            flushes::measure_appends(&directory, Duration::from_secs(seconds)).map(print_figure)
         }
+        Part::StoreVoicemails { directory, seconds } => {
+            flushes::measure_voicemails(&directory, Duration::from_secs(seconds)).map(print_figure)
+        }
+        Part::TimeFlush { device } => flushes::measure_flush_ms(&device).map(print_figure),
         Part::Hang { processes } => hang::hang(&processes),
     };
     exit_code("holdfast-compare", outcome.map(|()| true))
+}
+
+fn print_figure(figure: f64) {
+    println!("{figure}");
 }
 
 fn run(options: &Options) -> Result<()> {
@@ -132,12 +154,20 @@ fn run(options: &Options) -> Result<()> {
     };
     let mut contenders = Contender::value_variants().to_vec();
     contenders.retain(|contender| options.contenders.is_empty() || options.contenders.contains(contender));
-    for &contender in &contenders {
-        bench
-            .measure_faults(contender, &mut results)
-            .context(contender.title())?;
+    if !options.short_speed {
+        for &contender in &contenders {
+            bench
+                .measure_faults(contender, &mut results)
+                .context(contender.title())?;
+        }
     }
-    let rounds = if options.only.is_empty() { speed::ROUNDS } else { 0 };
+    let rounds = if options.short_speed {
+        1
+    } else if options.only.is_empty() {
+        speed::ROUNDS
+    } else {
+        0
+    };
     for round in 0..rounds {
         for &contender in &contenders {
             if results.speeds(contender).len() <= round {
@@ -222,7 +252,12 @@ impl Bench<'_> {
     fn measure_speed(&mut self, contender: Contender, results: &mut Results) -> Result<()> {
         let site = self.new_site(contender)?;
         let setup = describe_setup(&site, results)?;
-        let speed = speed::measure(&site).context("measuring the speed")?;
+        let seconds = if self.options.short_speed {
+            speed::SHORT_SECONDS
+        } else {
+            speed::SECONDS
+        };
+        let speed = speed::measure(&site, seconds).context("measuring the speed")?;
         results.add(self.row(contender, setup, Measured::Speed(speed)))
     }
 

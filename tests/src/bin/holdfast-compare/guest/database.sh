@@ -1,10 +1,11 @@
 #!/bin/bash
 # Measures PostgreSQL below a directory, and prints a line for each workload: its name and its figure.
-# Usage: database.sh DIRECTORY
+# Usage: database.sh DIRECTORY SECONDS [again]
+# With `again`, it measures only the commits, in the database that an earlier call has left.
 set -euo pipefail
 data=$1/postgresql/speed
 grown=/mnt/grown
-seconds=10
+seconds=$2
 for bin in /usr/lib/postgresql/*/bin; do :; done
 export PGHOST=/tmp PGDATABASE=postgres
 cd /
@@ -15,6 +16,22 @@ control() {
     as_postgres pg_ctl --silent --timeout 600 --log /tmp/speed.log \
         --options '-c listen_addresses= -c recovery_init_sync_method=syncfs -c max_wal_size=64MB -k /tmp' --pgdata "$@"
 }
+
+measure_commits() {
+    local clients
+    for clients in 1 8; do
+        as_postgres pgbench --no-vacuum --client "$clients" --time "$seconds" | sed --quiet "s/^tps = \([0-9.]*\).*/commits-$clients \1/p"
+    done
+}
+
+if [[ ${3:-} == again ]]; then
+    # The first call had the tables in the cache from their copy, and has dropped the cache since.
+    find "$data/base" -type f -exec cat {} + >/dev/null
+    control "$data" start
+    measure_commits
+    control "$data" stop
+    exit
+fi
 
 # The database is created on the third disk, which is local and therefore faster, and then copied.
 mkfs.xfs -q /dev/ubdc
@@ -29,9 +46,7 @@ cp --archive --reflink=never "$grown" "$data"
 sync --file-system "$data"
 
 control "$data" start
-for clients in 1 8; do
-    as_postgres pgbench --no-vacuum --client "$clients" --time "$seconds" | sed --quiet "s/^tps = \([0-9.]*\).*/commits-$clients \1/p"
-done
+measure_commits
 
 # The same number of transactions precedes every crash.
 as_postgres psql --quiet --command CHECKPOINT

@@ -167,6 +167,13 @@ move)
     crm_resource --wait --timeout 120s
     crm_resource --clear --resource data
     ;;
+check-flushes)
+    # DRBD stops flushing if a flush fails, and then shows another write ordering than `f`.
+    grep ' wo:f ' /proc/drbd
+    settings=$(drbdsetup show --show-defaults pbx)
+    grep --extended-regexp 'disk-flushes\s+yes;' <<<"$settings"
+    grep --extended-regexp 'md-flushes\s+yes;' <<<"$settings"
+    ;;
 volume) ! mountpoint --quiet /var/lib/pbx || echo /var/lib/pbx/recordings ;;
 describe)
     cat /proc/drbd
