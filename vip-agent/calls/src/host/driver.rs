@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::audio::{self, Reservations};
 use super::ledger_file::LedgerFile;
 use super::manager_link::{self, News};
 use super::netfilter::{self, Netfilter};
@@ -66,6 +67,7 @@ struct Driver {
     netfilter: Netfilter,
     rules: Vec<Rules>,
     rules_checked_ms: u64,
+    reservations: Reservations,
     actions: Option<mpsc::UnboundedSender<String>>,
     problems: Problems,
     daemon: PathBuf,
@@ -92,6 +94,7 @@ pub async fn run(options: Options, settings: &Path, daemon: &Path) -> Result<()>
         netfilter,
         rules: families.into_iter().map(Rules::new).collect(),
         rules_checked_ms: 0,
+        reservations: Reservations::default(),
         actions: None,
         problems: Problems::default(),
         daemon: daemon.to_owned(),
@@ -154,6 +157,8 @@ impl Driver {
         let Effects {
             store,
             diverts_more,
+            reserved,
+            padded,
             verdicts,
             datagrams,
             actions,
@@ -182,6 +187,13 @@ impl Driver {
                 ensured.context("the packet rules are gone, and cannot be added"),
             );
             self.rules_checked_ms = boottime_ms();
+        }
+        self.reservations.update(reserved, boottime_ms());
+        for (call_id, recording) in padded {
+            if let Err(error) = audio::pad(&recording) {
+                warn!(%error, "cannot continue the recording {:?}", recording.file);
+                self.step(vec![Input::Unrecordable(call_id)])?;
+            }
         }
         for (id, goes_on) in verdicts {
             self.netfilter.decide(id, goes_on).context("deciding about a packet")?;

@@ -1,5 +1,6 @@
 //! Connects the keeper to the server: the kernel's packet filter, Asterisk, the mount and the daemon.
 
+mod audio;
 mod driver;
 mod ledger_file;
 mod manager_link;

@@ -148,10 +148,9 @@ impl Netfilter {
             }
         }
         socket.set_nonblocking(true)?;
-        Ok(Self {
-            socket: AsyncFd::with_interest(socket, Interest::READABLE)?,
-            buffer,
-        })
+        // SAFETY: the socket owns its descriptor, and nothing replaces it.
+        let socket = unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?;
+        Ok(Self { socket, buffer })
     }
 
     /// Waits for packets. Cancelling this loses none.

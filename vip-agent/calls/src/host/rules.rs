@@ -13,6 +13,9 @@ use crate::keeper::MARK;
 const INWARD: &str = "HOLDFAST-CALLS-IN";
 const TRANSFERS: &str = "HOLDFAST-CALLS-REFER";
 const OUTWARD: &str = "HOLDFAST-CALLS-OUT";
+/// This is for packets that may have no space before their Call-ID.
+const COMPACT: &str = "HOLDFAST-CALLS-COMPACT";
+const CHAINS: [&str; 4] = [INWARD, COMPACT, TRANSFERS, OUTWARD];
 /// The kernel takes no longer pattern.
 const PATTERN_BYTES_MAX: usize = 127;
 
@@ -49,27 +52,40 @@ fn jumps() -> [(&'static str, String); 2] {
 fn chains(call_ids: &BTreeSet<String>) -> String {
     let queue = format!("-j NFQUEUE --queue-num {NUMBER}");
     let copy = format!("-j NFLOG --nflog-group {NUMBER}");
-    let mut text = [INWARD, TRANSFERS, OUTWARD]
-        .map(|chain| format!(":{chain} - [0:0]\n"))
-        .concat();
+    let mut text = CHAINS.map(|chain| format!(":{chain} - [0:0]\n")).concat();
     // Without a bypass, the packets of a restored call are dropped while the program restarts, and are then repeated.
     text += &format!(
         "-A {OUTWARD} {} {queue}\n-A {OUTWARD} {copy}\n",
         containing(&format!("sip:{MARK}"))
     );
     for call_id in call_ids {
-        text += &format!("-A {INWARD} {} {queue}\n", containing(&format!("{call_id}\r\n")));
-        // Phones differ in which other characters they escape.
-        let plain = call_id
-            .split(|character: char| !character.is_ascii_alphanumeric() && character != '-')
-            .next();
-        let named = containing(&format!("Replaces={:.100}", plain.unwrap_or_default()));
-        text += &format!("-A {TRANSFERS} {named} --icase {queue} --queue-bypass\n");
+        // The character before it keeps a Call-ID from matching a longer one.
+        for (chain, before) in [(INWARD, ' '), (COMPACT, ':')] {
+            text += &format!("-A {chain} {} {queue}\n", containing(&format!("{before}{call_id}\r\n")));
+        }
+        text += &format!(
+            "-A {TRANSFERS} {} --icase {queue} --queue-bypass\n",
+            containing(&in_transfer(call_id))
+        );
     }
+    let unspaced = containing("Call-ID: ").replace("--hex-string", "! --hex-string");
+    text += &format!("-A {INWARD} {unspaced} --icase -j {COMPACT}\n");
     text + &format!(
         "-A {INWARD} {} --icase -j {TRANSFERS}\n-A {INWARD} {copy}\n",
         containing("Replaces=")
     )
+}
+
+/// Returns how the target of a transfer begins to name a dialog. Phones differ in which characters they escape.
+fn in_transfer(call_id: &str) -> String {
+    let is_plain = |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
+    let rest = call_id.trim_start_matches(is_plain);
+    let escape = if rest.is_empty() || rest.starts_with('@') {
+        "%"
+    } else {
+        ""
+    };
+    format!("Replaces={}{escape}", &call_id[..call_id.len() - rest.len()])
 }
 
 /// The rules of one address family.
@@ -129,11 +145,18 @@ impl Rules {
 
     pub(super) fn remove(&self) -> Result<()> {
         let jumps = jumps().map(|(_, rule)| format!("-D {rule}\n")).concat();
-        let [flush, delete] = ["-F", "-X"].map(|verb| {
-            [INWARD, TRANSFERS, OUTWARD]
-                .map(|chain| format!("{verb} {chain}\n"))
-                .concat()
-        });
+        let [flush, delete] = ["-F", "-X"].map(|verb| CHAINS.map(|chain| format!("{verb} {chain}\n")).concat());
         self.restore(&(jumps + &flush + &delete))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pattern_for_transfers_has_all_that_no_phone_escapes() {
+        assert_eq!(in_transfer("0_111@10.0.0.7"), "Replaces=0_111%");
+        assert_eq!(in_transfer("ab+cd"), "Replaces=ab");
     }
 }

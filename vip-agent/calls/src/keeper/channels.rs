@@ -9,7 +9,6 @@ use crate::wire::ami::{self, Message};
 pub(super) const CALL_ID: &str = "CHANNEL(pjsip,call-id)";
 pub(super) const ENDPOINT: &str = "CHANNEL(endpoint)";
 pub(super) const FEATURES: &str = "CHANNEL(dtmf_features)";
-pub(super) const DIALLED: &str = "CDR(dst)";
 pub(super) const USER_FIELD: &str = "CDR(userfield)";
 /// These functions have the same values on a restored channel.
 pub(super) const COPIED: [&str; 2] = ["CHANNEL(musicclass)", "CALLERID(pres)"];
@@ -61,6 +60,11 @@ pub(super) struct Channel {
     facts: BTreeMap<String, String>,
     /// The number of questions about it that have no answer yet.
     pub(super) unanswered: usize,
+    /// All its events have been seen. Nothing else tells whether it runs a script or has a muted recording.
+    pub(super) is_followed: bool,
+    /// The context of its endpoint, and the number that it has dialled. The dialplan soon leaves both behind.
+    pub(super) first_context: String,
+    pub(super) first_extension: String,
     pub(super) bridge: Option<String>,
     pub(super) is_waiting: bool,
     pub(super) is_in_script: bool,
@@ -230,7 +234,7 @@ impl Channels {
             let has_record = channel.runs_dialplan();
             self.ask_facts(name, &[&[FEATURES], &COPIED[..]].concat(), manager);
             if has_record {
-                self.ask_facts(name, &[&[DIALLED], &CALL_RECORD[..]].concat(), manager);
+                self.ask_facts(name, &CALL_RECORD, manager);
             }
         }
         self.touch(name);
@@ -240,7 +244,7 @@ impl Channels {
     pub(super) fn take_event(&mut self, event: &Message, is_stock: bool, manager: &mut Manager) {
         let name = event.get("Channel");
         let kind = event.get("Event");
-        if ["BridgeEnter", "BridgeListItem"].contains(&kind) && event.get("BridgeType") == "basic" {
+        if kind == "BridgeEnter" && event.get("BridgeType") == "basic" {
             self.basic.insert(event.get("BridgeUniqueid").to_owned());
         }
         if kind == "Newchannel" || (kind == "Status" && is_stock) {
@@ -250,6 +254,11 @@ impl Channels {
             return;
         };
         match kind {
+            "Newchannel" => {
+                channel.is_followed = true;
+                channel.first_context = event.get("Context").to_owned();
+                channel.first_extension = event.get("Exten").to_owned();
+            }
             "Hangup" => return self.remove(name),
             // Two channels exchange their names, and leave their recordings and variables behind.
             "Rename" => {
@@ -269,12 +278,8 @@ impl Channels {
                 channel
                     .facts
                     .extend(facts.map(|(key, value)| (key.to_owned(), value.to_owned())));
-                if is_stock {
-                    let bridge = Some(event.get("BridgeID")).filter(|id| !id.is_empty());
-                    channel.is_waiting = bridge.is_none() && event.get("Application") == "Queue";
-                    if channel.bridge.as_deref() != bridge {
-                        self.set_bridge(name, bridge);
-                    }
+                for key in ["CallerIDName", "ConnectedLineName"] {
+                    channel.facts.insert(key.to_owned(), ami::unescaped(event.get(key)));
                 }
             }
             "BridgeLeave" => self.set_bridge(name, None),

@@ -115,6 +115,8 @@ pub(crate) struct Dialog {
     pub(super) cseq: u32,
     /// The value of `o=` in Asterisk's last session description.
     pub(super) origin: String,
+    /// The port in it.
+    pub(super) audio_port: u16,
     pub(super) media: Media,
     /// One side has sent BYE.
     pub(super) is_closing: bool,
@@ -135,9 +137,7 @@ impl Dialog {
             if packet.is_from_here() {
                 self.cseq = self.cseq.max(message.cseq);
             }
-            if let Some(origin) = sdp::value(&message.body, "o=") {
-                self.origin = origin.to_owned();
-            }
+            self.note_own_session(&message.body);
         } else if is_accepted
             && ["INVITE", "UPDATE"].contains(&&*message.method)
             && !message.header("Contact").is_empty()
@@ -150,6 +150,14 @@ impl Dialog {
         }
         self.is_closing |= message.method == "BYE";
         message.method == "BYE" && matches!(message.code(), Some(200..300 | 481))
+    }
+
+    fn note_own_session(&mut self, body: &[u8]) {
+        if let Some(origin) = sdp::value(body, "o=") {
+            self.origin = origin.to_owned();
+        }
+        let port = sdp::value(body, "m=audio ").and_then(|rest| rest.split(' ').next()?.parse().ok());
+        self.audio_port = port.unwrap_or(self.audio_port);
     }
 
     /// Addresses a request to the far end.
@@ -193,8 +201,8 @@ impl Dialog {
 /// An INVITE by its Call-ID, the tag in its From, and whether Asterisk has sent it.
 type InviteKey = (String, String, bool);
 
-/// The INVITEs that have no final response yet, each with what its response will not repeat. That is the origin of
-/// one that Asterisk has sent, and the Contact of any other.
+/// The INVITEs that have no final response yet, each with what its response will not repeat. That is the origin and
+/// the stream of one that Asterisk has sent, and the Contact of any other.
 #[derive(Default)]
 pub(super) struct Invites {
     recent: BTreeMap<InviteKey, String>,
@@ -213,8 +221,9 @@ impl Invites {
         );
         let contact = uri(message.header("Contact"));
         let Some(code) = message.code() else {
-            let origin = sdp::value(&message.body, "o=").unwrap_or_default();
-            let kept = if is_from_here { origin } else { contact };
+            let session =
+                ["o=", "m="].map(|key| format!("{key}{}\n", sdp::value(&message.body, key).unwrap_or_default()));
+            let kept = if is_from_here { &session.concat() } else { contact };
             if tag(message.header("To")).is_empty() && key.0.len() + key.1.len() + kept.len() <= INVITE_BYTES_MAX {
                 if self.recent.len() >= INVITES_MAX {
                     self.older = std::mem::take(&mut self.recent);
@@ -242,6 +251,7 @@ impl Invites {
             peer: packet.peer,
             cseq: FIRST_CSEQ_MAX,
             origin: String::new(),
+            audio_port: 0,
             media: Media::Audio,
             is_closing: false,
             answered_unix_ms: now_ms,
@@ -249,7 +259,7 @@ impl Invites {
         if is_from_here {
             dialog.routes.reverse();
             dialog.cseq = message.cseq;
-            dialog.origin = kept;
+            dialog.note_own_session(kept.as_bytes());
         } else {
             dialog.target = kept;
         }

@@ -14,13 +14,14 @@ mod restore;
 mod splice;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use self::channels::Channels;
 use self::dialog::Invites;
 pub(crate) use self::ledger::Ledger;
 use self::ledger::{Entry, Phase, Watch};
 use self::manager::{Manager, Purpose};
-pub(crate) use self::plan::Reason;
+pub(crate) use self::plan::{Reason, Recording};
 use self::restore::{Attempt, Tally};
 pub(crate) use self::splice::MARK;
 use crate::mutation::Mutation;
@@ -47,6 +48,8 @@ pub(crate) enum Input {
     Disconnected,
     /// Asterisk goes on, and this program cannot follow it.
     Unwatched,
+    /// A recording of the dialog with this Call-ID could not be padded.
+    Unrecordable(String),
 }
 
 /// The driver carries these out in the order of the fields.
@@ -55,6 +58,10 @@ pub(crate) struct Effects {
     pub(crate) store: Option<Ledger>,
     /// The packets of further dialogs must be diverted; see `Keeper::diverted`.
     pub(crate) diverts_more: bool,
+    /// Asterisk must not use these UDP ports for a while, because the audio of an orphan still arrives there.
+    pub(crate) reserved: Vec<SocketAddr>,
+    /// The recordings whose last frame must be completed, each with the Call-ID of its dialog.
+    pub(crate) padded: Vec<(String, Recording)>,
     /// True lets a diverted packet go its way, and false drops it.
     pub(crate) verdicts: Vec<(u32, bool)>,
     pub(crate) datagrams: Vec<(Datagram, Direction)>,
@@ -187,6 +194,7 @@ impl Keeper {
                     self.channels = Channels::default();
                     self.manager = Manager::default();
                 }
+                Input::Unrecordable(call_id) => self.end_call(&call_id, Reason::UnknownRecording),
                 Input::Unwatched if Mutation::UnwatchedIsTrusted.is_on() => {}
                 Input::Unwatched => {
                     self.session = Session::Away;
@@ -282,6 +290,7 @@ impl Keeper {
         if now_ms.abs_diff(self.listed_ms) >= LIST_EVERY_MS && self.has_calls() {
             self.listed_ms = now_ms;
             self.manager.tell(channels::status_action());
+            self.renew_dialplan();
         }
     }
 
@@ -290,7 +299,6 @@ impl Keeper {
         match message.get("Event") {
             "FullyBooted" if is_starting => {
                 self.manager.ask(ami::Message::action("CoreStatus"), Purpose::Instance);
-                self.manager.tell(ami::Message::action("BridgeList"));
                 self.manager.ask(channels::status_action(), Purpose::Stock);
             }
             "DialBegin" => self.prepare_channel(message),

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::wire::ami;
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(super) goal: Goal,
@@ -36,10 +38,38 @@ impl Goal {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Recording {
-    pub(super) file: String,
+pub(crate) struct Recording {
+    pub(crate) file: String,
     /// The options of `MixMonitor`.
     pub(super) options: String,
+}
+
+/// Returns the lengths of the header and of a frame, if audio can be appended to a file with this name.
+fn layout(file: &str) -> Option<(u64, u64)> {
+    match file.rsplit_once('.')?.1 {
+        "gsm" => Some((0, 33)),
+        "WAV" | "wav49" => Some((60, 65)),
+        "g729" => Some((0, 10)),
+        "wav" | "wav16" | "ulaw" | "alaw" | "ul" | "al" | "pcm" | "g722" | "raw" => Some((0, 1)),
+        other => other.starts_with("sln").then_some((0, 1)),
+    }
+}
+
+impl Recording {
+    pub(super) fn can_go_on(&self) -> bool {
+        // These options name a file for each direction. Its directory is not known here, so it cannot be padded.
+        let options = ami::options(&self.options, 0).into_iter();
+        let mut others = options.filter(|option| option.starts_with(['r', 't']));
+        layout(&self.file).is_some() && others.all(|option| layout(option.trim_end_matches(')')) == Some((0, 1)))
+    }
+
+    /// Returns how many bytes complete the last frame of the file. Asterisk's buffer ends in the middle of one, and all
+    /// further audio would be noise.
+    pub(crate) fn padding(&self, length: u64) -> u64 {
+        let (header, frame) = layout(&self.file).unwrap_or((0, 1));
+        let audio = length.saturating_sub(header);
+        audio.next_multiple_of(frame) - audio
+    }
 }
 
 /// Why a call ends. A call whose parties have different reasons is reported with the first of them.
@@ -84,6 +114,33 @@ impl Reason {
             Self::NoAnswer => "a party did not answer the re-INVITE",
             Self::Failed => "Asterisk could not set the call up again",
             Self::NoAudio => "no audio came from a party",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recording_goes_on_only_after_a_whole_frame() {
+        for (file, options, padding) in [
+            ("a.wav", "br(in.sln16)", Some(0)),
+            ("a.gsm", "", Some(1)),
+            ("a.WAV", "", Some(52)),
+            ("a.wav", "t(out.gsm)", None),
+            ("a.ogg", "", None),
+            ("", "r(in.wav)", None),
+        ] {
+            let recording = Recording {
+                file: file.into(),
+                options: options.into(),
+            };
+            assert_eq!(
+                recording.can_go_on().then(|| recording.padding(32_768)),
+                padding,
+                "{file}"
+            );
         }
     }
 }

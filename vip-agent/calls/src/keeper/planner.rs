@@ -1,6 +1,6 @@
 //! Decides from Asterisk's channels whether a dialog could be restored, and how.
 
-use super::channels::{CALL_RECORD, COPIED, Channel, Channels, DIALLED, ENDPOINT, FEATURES, Monitor, twin};
+use super::channels::{CALL_RECORD, COPIED, Channel, Channels, ENDPOINT, FEATURES, Monitor, twin};
 use super::plan::{Goal, Plan, Reason, Recording};
 use crate::mutation::Mutation;
 use crate::wire::ami;
@@ -28,6 +28,9 @@ fn chain<'a>(channels: &'a Channels, first: &str) -> Result<Vec<&'a Channel>, Re
     let mut chain = Vec::new();
     while chain.len() < CHAIN_MAX {
         let channel = get(&name)?;
+        if !channel.is_followed {
+            return Err(Reason::Unwatched);
+        }
         chain.push(channel);
         let Some(bridge) = &channel.bridge else {
             return if channel.is_waiting {
@@ -56,13 +59,14 @@ fn ensure_restorable(channel: &Channel) -> Result<(), Reason> {
         .any(|option| option.starts_with("L(") || option.starts_with("S("))
         || !["", "0"].contains(&channel.fact("TimeToHangup"));
     match channel.monitor {
+        _ if !channel.is_followed => Err(Reason::Unwatched),
         _ if channel.unanswered > 0 || channel.fact("Uniqueid").is_empty() => Err(Reason::Changing),
         _ if has_limit && !Mutation::TimeLimitIsIgnored.is_on() => Err(Reason::TimeLimit),
         _ if channel.is_in_script => Err(Reason::Script),
         Monitor::Unsupported => Err(Reason::UnknownRecording),
-        // Nobody can ask whether a recording is muted or has been stopped, so it must have been followed from its start.
+        // Asterisk has events for `MixMonitor` only since 16.20.
         Monitor::NoEvent if !channel.fact("MIXMONITOR_FILENAME").is_empty() => Err(Reason::UnknownRecording),
-        Monitor::Running { .. } if channel.fact("MIXMONITOR_FILENAME").is_empty() => Err(Reason::UnknownRecording),
+        _ if recording(channel).is_some_and(|recording| !recording.can_go_on()) => Err(Reason::UnknownRecording),
         Monitor::Running { .. } if channel.muted.contains(&true) && !Mutation::MuteIsIgnored.is_on() => {
             Err(Reason::MutedRecording)
         }
@@ -129,17 +133,17 @@ pub(super) fn plan(
         variables.extend(CALL_RECORD.map(|name| (name, own.fact(name).to_owned())));
         // A transfer through DTMF would otherwise look for its target in the context of the restored call.
         if own.fact("TRANSFER_CONTEXT").is_empty() && own.fact(FEATURES).contains('T') {
-            variables.push(("TRANSFER_CONTEXT", own.fact("Context").to_owned()));
+            variables.push(("TRANSFER_CONTEXT", own.first_context.clone()));
         }
     }
     variables.retain(|(_, value)| !value.is_empty());
-    let numbers = [own.fact(DIALLED), own.fact("Exten")];
+    let numbers = [&own.first_extension, own.fact("Exten")];
     Ok(Plan {
         goal,
         endpoint: own.fact(ENDPOINT).to_owned(),
         extension: numbers
             .into_iter()
-            .find(|number| !number.is_empty())
+            .find(|number| !["", "s"].contains(number))
             .unwrap_or("s")
             .to_owned(),
         codecs: own.fact("Nativeformats").trim_matches(['(', ')']).replace('|', ","),

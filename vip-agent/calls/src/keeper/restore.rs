@@ -113,6 +113,8 @@ impl Keeper {
         if let Some(entry) = self.entry(call_id) {
             entry.phase = Phase::Orphaned;
             entry.silent_since_unix_ms.get_or_insert(last_seen_ms);
+            let audio = (entry.dialog.here.ip(), entry.dialog.audio_port).into();
+            self.effects.reserved.push(audio);
         }
     }
 
@@ -179,6 +181,26 @@ impl Keeper {
             }
         }
         Ok(plan.clone())
+    }
+
+    /// A reload of the dialplan deletes the lines that a restored caller needs after the queue.
+    pub(super) fn renew_dialplan(&mut self) {
+        let is_waiting = |entry: &Entry| {
+            matches!(
+                entry.plan,
+                Ok(Plan {
+                    goal: Goal::Queue(_),
+                    ..
+                })
+            )
+        };
+        if self
+            .entries
+            .values()
+            .any(|entry| entry.splice.is_some() && is_waiting(entry))
+        {
+            self.add_dialplan();
+        }
     }
 
     fn add_dialplan(&mut self) {
@@ -282,6 +304,7 @@ impl Keeper {
             attempt.unrecorded += usize::from(!Mutation::RecordingIsNotAwaited.is_on());
             let channel = self.channels.by_name.entry(name.to_owned()).or_default();
             channel.next_options.clone_from(&recording.options);
+            self.effects.padded.push((call_id.clone(), recording.clone()));
             let action = Message::action("MixMonitor")
                 .with("Channel", name)
                 .with("File", escaped(&recording.file))

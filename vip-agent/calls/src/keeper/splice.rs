@@ -172,7 +172,7 @@ impl Splice {
                     200..300 => self.confirm(message),
                     // Asterisk answers a challenge, and raises its session timer.
                     401 | 407 | 422 => {}
-                    300..400 if Mutation::RedirectIsPassedOn.is_on() => {}
+                    300..=399 if Mutation::RedirectIsPassedOn.is_on() => {}
                     // The far end has another transaction. Asterisk's next repetition is the retry.
                     491 | 500 => {
                         self.cseq_offset = self.cseq_offset.wrapping_add(1);

@@ -264,7 +264,6 @@ impl Asterisk {
                     .with("Application", &channel.application)
                     .with("Data", &channel.data)
                     .with("TimeToHangup", channel.hangs_up_at)
-                    .with("BridgeID", channel.bridge.as_ref().map_or("", |(id, _)| id))
                     .with("Variable", format!("MIXMONITOR_FILENAME={}", channel.recording)),
             );
         }
@@ -295,11 +294,6 @@ impl Asterisk {
         match kind {
             _ if !is_success => {}
             "Status" => self.list(&name, id),
-            "BridgeList" => {
-                for (id, kind) in Vec::from_iter(self.channels.values().filter_map(|channel| channel.bridge.clone())) {
-                    self.event("BridgeListItem", "", &[("BridgeUniqueid", &id), ("BridgeType", kind)]);
-                }
-            }
             "MixMonitor" if action.get("Options").contains('a') => self.record(&name, action.get("File")),
             "Hangup" => self.hang_up(&name, true),
             "Originate" => {

@@ -100,7 +100,7 @@ fn change_a_call(world: &mut World) {
 fn story(seed: u64) -> Outcome {
     let mut world = office(seed)?;
     world.loss = [0.0, 0.05, 0.2][seed as usize % 3];
-    for _ in 0..6 {
+    for _ in 0..=seed % 7 {
         let mut is_failover = world.random.random_bool(0.6);
         if world.random.random_bool(0.4) {
             // A change counts once a keeper has had the time to see it, or the last one has said that none will.

@@ -57,6 +57,18 @@ pub(crate) fn escaped(value: &str) -> String {
     value.chars().flat_map(escape).collect()
 }
 
+/// Returns a name from an event, which has C's escapes. A control character becomes a space.
+pub(crate) fn unescaped(name: &str) -> String {
+    let mut characters = name.chars();
+    let next = || match characters.next()? {
+        '\\' => characters
+            .next()
+            .map(|next| if next.is_alphabetic() { ' ' } else { next }),
+        other => Some(other),
+    };
+    std::iter::from_fn(next).collect()
+}
+
 /// Splits a text before each character that is outside all parentheses and passes the test.
 fn split_before(text: &str, test: impl Fn(char) -> bool) -> Vec<&str> {
     let mut parts = Vec::new();
@@ -88,6 +100,11 @@ pub(crate) fn options(arguments: &str, number: usize) -> Vec<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_loses_its_escapes() {
+        assert_eq!(unescaped(r#"O\'Neil\t\"Zoë\" \\n"#), r#"O'Neil "Zoë" \n"#);
+    }
 
     #[test]
     fn options_keep_their_arguments() {

@@ -322,7 +322,7 @@ fn many_calls_survive_and_status_reports_missing_rules() {
     }
     let node = active(machines);
     sh(node, "mv /usr/sbin/iptables-restore /root; nft flush ruleset");
-    wait_output(node, "holdfast status || true", "packet rules are gone");
+    wait_output(node, "holdfast status || true", "unit calls: Calls would end");
     sh(node, "mv /root/iptables-restore /usr/sbin");
     ordinary::wait_ok(node);
     calls.into_iter().for_each(|[caller, _]| caller.hang_up().unwrap());

@@ -53,8 +53,10 @@ cat >extensions.conf <<'END'
 exten => _1XX,1,Dial(PJSIP/${EXTEN},,tT)
 exten => _1XXX,1,Dial(PJSIP/${EXTEN})
 exten => _2XX,1,MixMonitor(out.wav,b)
- same => n,Dial(PJSIP/${EXTEN}@Main Trunk,,T)
+ same => n,Gosub(outbound,s,1(${EXTEN}))
 exten => _92XX,1,Dial(PJSIP/${EXTEN:1}@Main Trunk,,L(900000))
+[outbound]
+exten => s,1,Dial(PJSIP/${ARG1}@Main Trunk,,T)
 [incoming]
 exten => _1XX,1,Dial(PJSIP/${EXTEN},,t)
 exten => _40X,1,Answer()

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use holdfast_tests::clock::now;
+use holdfast_tests::clock::{now, pause};
 use holdfast_tests::lab::netns::Netns;
 use holdfast_tests::machines::extend_image;
 use holdfast_tests::process::run_ok;
@@ -214,7 +214,7 @@ impl Softphone {
         };
         self.control.lock().write_all(text.as_bytes()).unwrap();
         // Linphone takes one line for each read.
-        holdfast_tests::clock::pause(Duration::from_millis(if self.is_linphone { 300 } else { 50 }));
+        pause(Duration::from_millis(if self.is_linphone { 300 } else { 50 }));
     }
 
     pub(super) fn dial(&self, number: u32) {
