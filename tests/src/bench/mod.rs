@@ -8,6 +8,7 @@ mod budget;
 pub mod builds;
 pub mod catch_up;
 pub mod chart;
+mod commands;
 pub mod database;
 pub mod figures;
 pub mod files;

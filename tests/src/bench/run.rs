@@ -12,7 +12,9 @@ use super::gluster::{self, Gluster};
 use super::report::{
     FLOOR, FUSE, GLUSTER, HOLDFAST, JOURNALLED, LOCAL, OTHER, POSTGRESQL, REPLICATED_FLOOR, Report, THREE_COPIES,
 };
-use super::{applications, budget, database, files, floor, grown, growth, paced, usage, variants, write_behind};
+use super::{
+    applications, budget, commands, database, files, floor, grown, growth, paced, usage, variants, write_behind,
+};
 use crate::lab::{Lab, LabOptions, Node, delay};
 
 const LOG_MIB: u64 = 1024;
@@ -61,6 +63,8 @@ pub enum Load {
     IoUring,
     /// The cost of an operation from 1 to 10 GiB, and from 100,000 to a million files.
     Growth,
+    /// The operator's commands, with 1,500 and with 15,000 recordings.
+    Commands,
     /// `chown -R` and `chmod -R` of unchanged recordings, as at the start of FreePBX, with `keep_ctime = true`.
     Permissions,
     /// Recordings that are written in real time.
@@ -125,6 +129,7 @@ impl Load {
             | Self::Loss
             | Self::Idle
             | Self::IoUring
+            | Self::Commands
             | Self::Growth => {
                 bail!("{self:?} is measured on Holdfast alone")
             }
@@ -133,7 +138,10 @@ impl Load {
 
     /// Returns true if the workload runs on each build in turn.
     fn is_compared(self) -> bool {
-        !matches!(self, Self::Loss | Self::Idle | Self::IoUring | Self::Growth)
+        !matches!(
+            self,
+            Self::Loss | Self::Idle | Self::IoUring | Self::Growth | Self::Commands
+        )
     }
 
     /// Returns true if a compared workload also runs on the local disk and on GlusterFS.
@@ -212,6 +220,12 @@ pub fn run(dir: &Path, settings: &Settings) -> Result<Report> {
                 .into_iter()
                 .for_each(|figure| add(HOLDFAST, figure, &mut report));
         }
+    }
+    for count in commands::SIZES.into_iter().filter(|_| wants(Load::Commands)) {
+        let figures = with_lab(dir, LabOptions::default(), |lab, active| {
+            commands::time(lab, active, count)
+        })?;
+        add_all(HOLDFAST, figures, &mut report);
     }
     if wants(Load::Growth) {
         let grow = |lab: &Lab, active: &Node| {

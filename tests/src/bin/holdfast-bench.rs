@@ -41,7 +41,7 @@ struct Cli {
     /// Also measure the build whose `holdfast` and `vip-agent` are in this directory.
     #[arg(long, value_name = "DIR")]
     against: Option<PathBuf>,
-    /// Use a third of the time, of the stream and of the small files. Run `idle`, `io-uring` and `growth` only if
+    /// Use a third of the time, of the stream and of the small files. Run `idle`, `io-uring`, `growth` and `commands` only if
     /// --only names them.
     #[arg(long)]
     quick: bool,
@@ -91,7 +91,7 @@ fn main() -> ExitCode {
 
 fn compare(cli: &Cli) -> Result<()> {
     let loads = if cli.only.is_empty() {
-        let is_slow = |load: &Load| matches!(load, Load::Idle | Load::IoUring | Load::Growth);
+        let is_slow = |load: &Load| matches!(load, Load::Idle | Load::IoUring | Load::Growth | Load::Commands);
         let all = Load::value_variants().iter().copied();
         all.filter(|load| !(cli.quick && is_slow(load))).collect()
     } else {
