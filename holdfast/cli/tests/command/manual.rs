@@ -9,7 +9,7 @@ use holdfast::generate;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-const PRODUCT: [&str; 15] = [
+const PRODUCT: [&str; 16] = [
     "common/config",
     "common/health",
     "common/system",
@@ -24,6 +24,7 @@ const PRODUCT: [&str; 15] = [
     "replicator",
     "storage",
     "vip-agent",
+    "vip-agent/calls",
     "vip-agent/core",
 ];
 

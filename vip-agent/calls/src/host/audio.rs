@@ -1,49 +1,103 @@
 //! Prepares the server for the audio of restored calls.
 
-use std::collections::BTreeMap;
-use std::io::{self, Write as _};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::collections::BTreeSet;
+use std::io::{self, Read as _, Write as _};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::Duration;
 
+use holdfast_system::clock::Stopwatch;
 use holdfast_system::safe_path::{RootedPath, unless_missing};
 use rustix::fs::OFlags;
+use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::keeper::Recording;
 
-/// Each orphan has been redirected or has got its BYE after this time.
-const RESERVED_MS: u64 = 65_000;
+/// A phone sends a packet of audio every 20 to 60 ms.
+const LISTEN_FOR: Duration = Duration::from_millis(70);
+/// Each restored channel has its port after this time.
+const RESERVED_FOR: Duration = Duration::from_secs(35);
 
-/// Keeps Asterisk from giving an orphan's port to another channel, which would then hear that party.
-#[derive(Default)]
-pub(super) struct Reservations(BTreeMap<SocketAddr, (UdpSocket, u64)>);
-
-impl Reservations {
-    pub(super) fn update(&mut self, added: Vec<SocketAddr>, now_ms: u64) {
-        self.0.retain(|_, (_, until_ms)| now_ms < *until_ms);
-        for address in added {
-            // The VIP may not be here yet.
-            let any: IpAddr = if address.is_ipv4() {
-                Ipv4Addr::UNSPECIFIED.into()
-            } else {
-                Ipv6Addr::UNSPECIFIED.into()
-            };
-            let held = self.0.remove(&address).map(|(socket, _)| socket);
-            if let Some(socket) = held.or_else(|| UdpSocket::bind((any, address.port())).ok()) {
-                // Nobody reads the audio.
-                let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(0);
-                self.0.insert(address, (socket, now_ms + RESERVED_MS));
-            }
+/// Occupies the free ports at which RTP arrives. A party that nobody can tell of its call's end, such as one on TCP, goes
+/// on sending. A restored channel with that port would take it for its own party behind NAT, and answer it.
+///
+/// `any` is the unspecified address of one family.
+fn occupy_ports(any: IpAddr) -> io::Result<Vec<UdpSocket>> {
+    let mut copies = Socket::new(
+        Domain::for_address(SocketAddr::new(any, 0)),
+        Type::RAW,
+        Some(Protocol::UDP),
+    )?;
+    rustix::net::sockopt::set_socket_recv_buffer_size_force(&copies, 16 << 20)?;
+    copies.set_read_timeout(Some(LISTEN_FOR / 10))?;
+    let mut ports = BTreeSet::new();
+    let mut packet = [0; 80];
+    let watch = Stopwatch::start();
+    while watch.elapsed() < LISTEN_FOR {
+        let length = copies.read(&mut packet).unwrap_or(0);
+        // Only IPv4 comes with its header.
+        let start = if any.is_ipv4() {
+            usize::from(packet[0] & 15) * 4
+        } else {
+            0
+        };
+        if let Some([_, _, high @ 4..=255, low, _, _, _, _, 0x80..0xc0, ..]) = packet.get(start..length) {
+            ports.insert(u16::from_be_bytes([*high, *low]));
         }
+    }
+    Ok(ports
+        .into_iter()
+        .filter_map(|port| UdpSocket::bind((any, port)).ok())
+        .collect())
+}
+
+pub(super) fn reserve_ports(any: IpAddr) -> io::Result<()> {
+    let sockets = occupy_ports(any)?;
+    tokio::spawn(async move {
+        tokio::time::sleep(RESERVED_FOR).await;
+        drop(sockets);
+    });
+    Ok(())
+}
+
+/// Completes the last frame of a recording. Asterisk has named the file, so root changes none outside the mount.
+pub(super) fn pad(recording: &Recording, mount: &Path) -> io::Result<()> {
+    let path = RootedPath::anywhere(recording.file.as_ref())?;
+    let count = recording.padding(unless_missing(path.metadata())?.map_or(0, |metadata| metadata.len()));
+    if count == 0 {
+        return Ok(());
+    }
+    let mut file = path.open_file(OFlags::WRONLY | OFlags::APPEND)?;
+    match file.metadata()?.dev() == mount.metadata()?.dev() {
+        true => file.write_all(&vec![0; count as usize]),
+        false => Err(io::Error::other("it is not replicated")),
     }
 }
 
-/// Completes the last frame of a recording.
-pub(super) fn pad(recording: &Recording) -> io::Result<()> {
-    let path = RootedPath::anywhere(recording.file.as_ref())?;
-    let length = unless_missing(path.metadata())?.map_or(0, |metadata| metadata.len());
-    match recording.padding(length) {
-        0 => Ok(()),
-        count => path
-            .open_file(OFlags::WRONLY | OFlags::APPEND)?
-            .write_all(&vec![0; count as usize]),
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn a_free_port_at_which_rtp_arrives_is_occupied() {
+        let free = || UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();
+        let [audio, sip] = [free(), free()];
+        let occupied = std::thread::scope(|scope| {
+            // A busy machine may not run the sender during one attempt.
+            let attempts = (0..500).map(|_| occupy_ports(Ipv4Addr::UNSPECIFIED.into()).unwrap());
+            let mut ports =
+                attempts.map(|sockets| Vec::from_iter(sockets.iter().map(|it| it.local_addr().unwrap().port())));
+            let listener = scope.spawn(move || ports.find(|ports| ports.contains(&audio.port())));
+            let phone = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+            while !listener.is_finished() {
+                phone.send_to(b"BYE sip:a SIP/2.0", sip).unwrap();
+                phone.send_to(&[0x80; 172], audio).unwrap();
+            }
+            listener.join().unwrap()
+        });
+        assert!(!occupied.unwrap().contains(&sip.port()));
     }
 }

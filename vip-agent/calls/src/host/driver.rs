@@ -1,6 +1,8 @@
 //! The main loop. It gives the keeper its inputs, and carries out the effects.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::audio::{self, Reservations};
+use super::audio;
 use super::ledger_file::LedgerFile;
 use super::manager_link::{self, News};
 use super::netfilter::{self, Netfilter};
@@ -67,10 +69,12 @@ struct Driver {
     netfilter: Netfilter,
     rules: Vec<Rules>,
     rules_checked_ms: u64,
-    reservations: Reservations,
+    /// The unspecified address of each family that has a VIP.
+    families: BTreeSet<IpAddr>,
     actions: Option<mpsc::UnboundedSender<String>>,
     problems: Problems,
     daemon: PathBuf,
+    mount: PathBuf,
 }
 
 pub async fn run(options: Options, settings: &Path, daemon: &Path) -> Result<()> {
@@ -85,19 +89,25 @@ pub async fn run(options: Options, settings: &Path, daemon: &Path) -> Result<()>
     let socket = super::own_socket(daemon);
     unless_missing(RootedPath::entry(&socket)?.remove_file())?;
     let listener = UnixListener::bind(&socket).context("listening for probes")?;
-    let mut families = Vec::from_iter(options.vips.split(' ').map(|vip| vip.contains(':')));
-    families.sort_unstable();
-    families.dedup();
+    let any = |vip: &str| -> IpAddr {
+        if vip.contains(':') {
+            [0_u16; 8].into()
+        } else {
+            [0_u8; 4].into()
+        }
+    };
+    let families = BTreeSet::from_iter(options.vips.split(' ').map(any));
     let mut driver = Driver {
         keeper: Keeper::new(ledger, &options.node, rand::random(), unix_ms()),
         file,
         netfilter,
-        rules: families.into_iter().map(Rules::new).collect(),
+        rules: families.iter().map(|any| Rules::new(any.is_ipv6())).collect(),
         rules_checked_ms: 0,
-        reservations: Reservations::default(),
+        families,
         actions: None,
         problems: Problems::default(),
         daemon: daemon.to_owned(),
+        mount: options.mount,
     };
     let (sender, mut news) = mpsc::channel(1024);
     tokio::spawn(manager_link::run(settings.to_owned(), sender));
@@ -157,7 +167,7 @@ impl Driver {
         let Effects {
             store,
             diverts_more,
-            reserved,
+            reserves_ports,
             padded,
             verdicts,
             datagrams,
@@ -188,9 +198,11 @@ impl Driver {
             );
             self.rules_checked_ms = boottime_ms();
         }
-        self.reservations.update(reserved, boottime_ms());
+        for any in self.families.iter().filter(|_| reserves_ports) {
+            audio::reserve_ports(*any).context("looking for the audio of old calls")?;
+        }
         for (call_id, recording) in padded {
-            if let Err(error) = audio::pad(&recording) {
+            if let Err(error) = audio::pad(&recording, &self.mount) {
                 warn!(%error, "cannot continue the recording {:?}", recording.file);
                 self.step(vec![Input::Unrecordable(call_id)])?;
             }

@@ -41,8 +41,12 @@ fn containing(text: &str) -> String {
 }
 
 /// Returns the rules that lead to the chains, each with the name of its chain.
-fn jumps() -> [(&'static str, String); 2] {
-    let sip = format!("-p udp {} --icase", containing("SIP/2.0/UDP"));
+fn jumps(is_ipv6: bool) -> [(&'static str, String); 2] {
+    let mut sip = format!("-p udp {} --icase", containing("SIP/2.0/UDP"));
+    if is_ipv6 {
+        // This matches each packet. Without connection tracking, the rules would see the fragments of a long message.
+        sip += " -m conntrack --ctstate NEW,ESTABLISHED,RELATED,UNTRACKED,INVALID";
+    }
     [
         (INWARD, format!("INPUT ! -i lo {sip} -j {INWARD}")),
         (OUTWARD, format!("OUTPUT ! -o lo {sip} -j {OUTWARD}")),
@@ -90,6 +94,7 @@ fn in_transfer(call_id: &str) -> String {
 
 /// The rules of one address family.
 pub(super) struct Rules {
+    is_ipv6: bool,
     program: &'static str,
     call_ids: BTreeSet<String>,
     /// How iptables has listed the rules after their installation.
@@ -100,6 +105,7 @@ impl Rules {
     pub(super) fn new(is_ipv6: bool) -> Self {
         let program = if is_ipv6 { "ip6tables" } else { "iptables" };
         Self {
+            is_ipv6,
             program,
             call_ids: BTreeSet::new(),
             listed: None,
@@ -134,7 +140,7 @@ impl Rules {
         if self.listed.take().is_some() && !is_intact {
             tracing::warn!("another program has removed the packet rules; adding them again");
         }
-        let missing = jumps()
+        let missing = jumps(self.is_ipv6)
             .into_iter()
             .filter(|(chain, _)| !present.contains(&format!("-j {chain}")));
         self.restore(&(chains(&call_ids) + &missing.map(|(_, rule)| format!("-A {rule}\n")).collect::<String>()))?;
@@ -144,7 +150,7 @@ impl Rules {
     }
 
     pub(super) fn remove(&self) -> Result<()> {
-        let jumps = jumps().map(|(_, rule)| format!("-D {rule}\n")).concat();
+        let jumps = jumps(self.is_ipv6).map(|(_, rule)| format!("-D {rule}\n")).concat();
         let [flush, delete] = ["-F", "-X"].map(|verb| CHAINS.map(|chain| format!("{verb} {chain}\n")).concat());
         self.restore(&(jumps + &flush + &delete))
     }

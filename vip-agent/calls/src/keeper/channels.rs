@@ -22,7 +22,7 @@ pub(super) const CALL_RECORD: [&str; 6] = [
     "CDR(outbound_cnum)",
 ];
 /// Functions are not among these, because Asterisk would evaluate them while it locks the channel, and may deadlock.
-const VARIABLES: &str = "MIXMONITOR_FILENAME,TRANSFER_CONTEXT,QUEUE_PRIO,SIPCALLID,HOLDFAST_NEXT";
+const VARIABLES: &str = "MIXMONITOR_FILENAME,TRANSFER_CONTEXT,QUEUE_PRIO,SIPCALLID,EXTTOCALL,HOLDFAST_NEXT";
 const STATUS_KEYS: [&str; 15] = [
     "AccountCode",
     "Application",

@@ -115,8 +115,6 @@ pub(crate) struct Dialog {
     pub(super) cseq: u32,
     /// The value of `o=` in Asterisk's last session description.
     pub(super) origin: String,
-    /// The port in it.
-    pub(super) audio_port: u16,
     pub(super) media: Media,
     /// One side has sent BYE.
     pub(super) is_closing: bool,
@@ -137,7 +135,9 @@ impl Dialog {
             if packet.is_from_here() {
                 self.cseq = self.cseq.max(message.cseq);
             }
-            self.note_own_session(&message.body);
+            if let Some(origin) = sdp::value(&message.body, "o=") {
+                self.origin = origin.to_owned();
+            }
         } else if is_accepted
             && ["INVITE", "UPDATE"].contains(&&*message.method)
             && !message.header("Contact").is_empty()
@@ -150,14 +150,6 @@ impl Dialog {
         }
         self.is_closing |= message.method == "BYE";
         message.method == "BYE" && matches!(message.code(), Some(200..300 | 481))
-    }
-
-    fn note_own_session(&mut self, body: &[u8]) {
-        if let Some(origin) = sdp::value(body, "o=") {
-            self.origin = origin.to_owned();
-        }
-        let port = sdp::value(body, "m=audio ").and_then(|rest| rest.split(' ').next()?.parse().ok());
-        self.audio_port = port.unwrap_or(self.audio_port);
     }
 
     /// Addresses a request to the far end.
@@ -201,8 +193,8 @@ impl Dialog {
 /// An INVITE by its Call-ID, the tag in its From, and whether Asterisk has sent it.
 type InviteKey = (String, String, bool);
 
-/// The INVITEs that have no final response yet, each with what its response will not repeat. That is the origin and
-/// the stream of one that Asterisk has sent, and the Contact of any other.
+/// The INVITEs that have no final response yet, each with what its response will not repeat. That is the origin of
+/// one that Asterisk has sent, and the Contact of any other.
 #[derive(Default)]
 pub(super) struct Invites {
     recent: BTreeMap<InviteKey, String>,
@@ -221,9 +213,8 @@ impl Invites {
         );
         let contact = uri(message.header("Contact"));
         let Some(code) = message.code() else {
-            let session =
-                ["o=", "m="].map(|key| format!("{key}{}\n", sdp::value(&message.body, key).unwrap_or_default()));
-            let kept = if is_from_here { &session.concat() } else { contact };
+            let origin = sdp::value(&message.body, "o=").unwrap_or_default();
+            let kept = if is_from_here { origin } else { contact };
             if tag(message.header("To")).is_empty() && key.0.len() + key.1.len() + kept.len() <= INVITE_BYTES_MAX {
                 if self.recent.len() >= INVITES_MAX {
                     self.older = std::mem::take(&mut self.recent);
@@ -251,7 +242,6 @@ impl Invites {
             peer: packet.peer,
             cseq: FIRST_CSEQ_MAX,
             origin: String::new(),
-            audio_port: 0,
             media: Media::Audio,
             is_closing: false,
             answered_unix_ms: now_ms,
@@ -259,7 +249,7 @@ impl Invites {
         if is_from_here {
             dialog.routes.reverse();
             dialog.cseq = message.cseq;
-            dialog.note_own_session(kept.as_bytes());
+            dialog.origin = kept;
         } else {
             dialog.target = kept;
         }

@@ -14,7 +14,6 @@ mod restore;
 mod splice;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 
 use self::channels::Channels;
 use self::dialog::Invites;
@@ -58,8 +57,8 @@ pub(crate) struct Effects {
     pub(crate) store: Option<Ledger>,
     /// The packets of further dialogs must be diverted; see `Keeper::diverted`.
     pub(crate) diverts_more: bool,
-    /// Asterisk must not use these UDP ports for a while, because the audio of an orphan still arrives there.
-    pub(crate) reserved: Vec<SocketAddr>,
+    /// Asterisk is about to restore calls, and must not use the ports at which the audio of old calls arrives.
+    pub(crate) reserves_ports: bool,
     /// The recordings whose last frame must be completed, each with the Call-ID of its dialog.
     pub(crate) padded: Vec<(String, Recording)>,
     /// True lets a diverted packet go its way, and false drops it.

@@ -137,7 +137,8 @@ pub(super) fn plan(
         }
     }
     variables.retain(|(_, value)| !value.is_empty());
-    let numbers = [&own.first_extension, own.fact("Exten")];
+    // FreePBX's record of an inbound call has the extension that it has chosen.
+    let numbers = [own.fact("EXTTOCALL"), &own.first_extension, own.fact("Exten")];
     Ok(Plan {
         goal,
         endpoint: own.fact(ENDPOINT).to_owned(),

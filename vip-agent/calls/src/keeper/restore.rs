@@ -113,8 +113,6 @@ impl Keeper {
         if let Some(entry) = self.entry(call_id) {
             entry.phase = Phase::Orphaned;
             entry.silent_since_unix_ms.get_or_insert(last_seen_ms);
-            let audio = (entry.dialog.here.ip(), entry.dialog.audio_port).into();
-            self.effects.reserved.push(audio);
         }
     }
 
@@ -152,6 +150,7 @@ impl Keeper {
         if verdicts.iter().any(Result::is_ok) {
             self.add_dialplan();
             self.effects.diverts_more = true;
+            self.effects.reserves_ports = true;
         }
         for (call_id, verdict) in orphans.iter().zip(verdicts) {
             match verdict {

@@ -74,8 +74,10 @@ fn split_before(text: &str, test: impl Fn(char) -> bool) -> Vec<&str> {
     let mut parts = Vec::new();
     let mut depth = 0_usize;
     let mut start = 0;
-    for (position, character) in text.char_indices() {
+    let mut characters = text.char_indices();
+    while let Some((position, character)) = characters.next() {
         match character {
+            '\\' => drop(characters.next()),
             '(' => depth += 1,
             ')' => depth = depth.saturating_sub(1),
             _ if depth == 0 && test(character) => {
@@ -113,5 +115,6 @@ mod tests {
             ["t", "b(x^s^1(L,S))", "L(5)"]
         );
         assert_eq!(options("PJSIP/Ls", 2), [""; 0]);
+        assert_eq!(options(r"a\,c.wav,b", 1), ["b"]);
     }
 }
