@@ -16,14 +16,12 @@ use crate::keeper::Recording;
 
 /// A phone sends a packet of audio every 20 to 60 ms.
 const LISTEN_FOR: Duration = Duration::from_millis(70);
-/// Each restored channel has its port after this time.
-const RESERVED_FOR: Duration = Duration::from_secs(35);
 
 /// Occupies the free ports at which RTP arrives. A party that nobody can tell of its call's end, such as one on TCP, goes
 /// on sending. A restored channel with that port would take it for its own party behind NAT, and answer it.
 ///
 /// `any` is the unspecified address of one family.
-fn occupy_ports(any: IpAddr) -> io::Result<Vec<UdpSocket>> {
+pub(super) fn occupy_ports(any: IpAddr) -> io::Result<Vec<UdpSocket>> {
     let mut copies = Socket::new(
         Domain::for_address(SocketAddr::new(any, 0)),
         Type::RAW,
@@ -50,15 +48,6 @@ fn occupy_ports(any: IpAddr) -> io::Result<Vec<UdpSocket>> {
         .into_iter()
         .filter_map(|port| UdpSocket::bind((any, port)).ok())
         .collect())
-}
-
-pub(super) fn reserve_ports(any: IpAddr) -> io::Result<()> {
-    let sockets = occupy_ports(any)?;
-    tokio::spawn(async move {
-        tokio::time::sleep(RESERVED_FOR).await;
-        drop(sockets);
-    });
-    Ok(())
 }
 
 /// Completes the last frame of a recording. Asterisk has named the file, so root changes none outside the mount.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -71,6 +71,7 @@ struct Driver {
     rules_checked_ms: u64,
     /// The unspecified address of each family that has a VIP.
     families: BTreeSet<IpAddr>,
+    reserved: Vec<UdpSocket>,
     actions: Option<mpsc::UnboundedSender<String>>,
     problems: Problems,
     daemon: PathBuf,
@@ -104,6 +105,7 @@ pub async fn run(options: Options, settings: &Path, daemon: &Path) -> Result<()>
         rules: families.iter().map(|any| Rules::new(any.is_ipv6())).collect(),
         rules_checked_ms: 0,
         families,
+        reserved: Vec::new(),
         actions: None,
         problems: Problems::default(),
         daemon: daemon.to_owned(),
@@ -199,7 +201,8 @@ impl Driver {
             self.rules_checked_ms = boottime_ms();
         }
         for any in self.families.iter().filter(|_| reserves_ports) {
-            audio::reserve_ports(*any).context("looking for the audio of old calls")?;
+            let sockets = audio::occupy_ports(*any).context("looking for the audio of old calls")?;
+            self.reserved.extend(sockets);
         }
         for (call_id, recording) in padded {
             if let Err(error) = audio::pad(&recording, &self.mount) {
@@ -221,6 +224,8 @@ impl Driver {
             let _ = sender.send(actions.iter().map(Message::to_text).collect());
         }
         if let Some(report) = report {
+            // Each restored channel has its port now, and new calls may need the others.
+            self.reserved.clear();
             tokio::spawn(record(self.daemon.clone(), report));
         }
         Ok(())

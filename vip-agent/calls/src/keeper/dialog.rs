@@ -69,7 +69,7 @@ impl Packet {
     }
 
     /// Returns true if Asterisk has begun the transaction.
-    fn is_from_here(&self) -> bool {
+    pub(super) fn is_from_here(&self) -> bool {
         (self.direction == Direction::Outward) == self.message.code().is_none()
     }
 

@@ -39,7 +39,7 @@ impl Keeper {
             if entry.dialog.has(packet)
                 && (entry.dialog.observe(packet) || (entry.phase == Phase::Ending && is_bye_answered))
             {
-                self.close(call_id);
+                self.close(packet);
             }
         } else if self.entries.len() < DIALOGS_MAX
             && let Some(dialog) = self.invites.observe(packet, self.now_ms)
@@ -60,10 +60,18 @@ impl Keeper {
         }
     }
 
-    /// Takes note that a dialog is over.
-    fn close(&mut self, call_id: &str) {
+    /// Takes note that a dialog is over, because of this BYE or its response.
+    fn close(&mut self, bye: &Packet) {
+        let call_id = bye.message.call_id();
         if self.attempts.contains_key(call_id) {
-            self.end_call(call_id, Reason::HungUp);
+            self.end_call(
+                call_id,
+                if bye.is_from_here() {
+                    Reason::Failed
+                } else {
+                    Reason::HungUp
+                },
+            );
         }
         match self.entry(call_id) {
             // The response to the BYE may be lost, and its repetition needs the splice.
@@ -139,7 +147,7 @@ impl Keeper {
             match (packet.message.code(), &*packet.message.method) {
                 (None, "BYE") => {
                     self.send(&packet.response(200, "OK"));
-                    self.close(&call_id);
+                    self.close(&packet);
                 }
                 // The far end tries again, as it does with each request that gets no answer.
                 (None, "INVITE") => self.send(&packet.response(491, "Request Pending")),
