@@ -105,7 +105,7 @@ version() {
 # ends with this script.
 with_private_server() (
     private=$PGHOST-upgrade
-    as_postgres rm -f "$2/postmaster.pid"
+    as_postgres rm -f "$2/postmaster.pid" "$2/standby.signal"
     setpriv --pdeathsig=QUIT --reuid=postgres --regid=postgres --clear-groups \
         "$1/postgres" -D "$2" -c listen_addresses= -c unix_socket_directories="$private" -c log_min_messages=fatal &
     server=$!

@@ -21,6 +21,9 @@ const KEEPS_EVERY_LISTING: Range<Version> = [6, 9, 0]..[6, 12, 10];
 /// The limit on remembered directories, at which they take about 4 MiB. Beyond it, all are listed again.
 const CACHED_MAX: usize = 50_000;
 
+/// The size of `struct fuse_dirent`, which precedes each name.
+pub(crate) const DIRENT: usize = 24;
+
 /// What changes with a directory's entries, including `..`.
 type Stamp = (Time, Ino);
 
@@ -31,6 +34,8 @@ struct State {
     ends: HashMap<u64, u64>,
     /// The open handle that may cache, for each directory.
     caching: HashMap<Ino, u64>,
+    /// How far each such handle has listed without a gap: the last cookie, and the bytes in the kernel's cache.
+    filled: HashMap<u64, (u64, usize)>,
     /// How each directory was when its last such handle was opened.
     cached: HashMap<Ino, Stamp>,
 }
@@ -81,6 +86,35 @@ impl Listings {
         self.state.lock().ends.insert(handle.0, end);
     }
 
+    /// Follows how the kernel caches the entries after `offset`, each given as its cookie and the length of its name.
+    /// Returns true if the listing is over, and may end exactly at the end of a page.
+    ///
+    /// In such a cache, the kernel takes a cookie that it does not find for the end of the directory. A `seekdir` to a
+    /// removed name would then skip all later names.
+    pub(crate) fn may_end_at_page(&self, dir: Ino, handle: FileHandle, offset: u64, entries: &[(u64, usize)]) -> bool {
+        let state = &mut *self.state.lock();
+        if state.caching.get(&dir) != Some(&handle.0) {
+            return false;
+        }
+        let page = rustix::param::page_size();
+        let (last, bytes) = state.filled.entry(handle.0).or_default();
+        if offset == 0 {
+            (*last, *bytes) = (0, 0);
+        }
+        let mut previous = offset;
+        for &(cookie, name_length) in entries {
+            if std::mem::replace(&mut previous, cookie) == *last {
+                let length = (DIRENT + name_length).next_multiple_of(8);
+                if *bytes % page + length > page {
+                    *bytes = bytes.next_multiple_of(page);
+                }
+                *bytes += length;
+                *last = cookie;
+            }
+        }
+        entries.is_empty() && (*last != offset || bytes.is_multiple_of(page))
+    }
+
     /// Returns the cookie at which the handle's listing stops.
     pub(crate) fn end(&self, handle: FileHandle) -> u64 {
         self.state.lock().ends.get(&handle.0).copied().unwrap_or(u64::MAX)
@@ -89,6 +123,7 @@ impl Listings {
     pub(crate) fn close(&self, dir: Ino, handle: FileHandle) {
         let mut state = self.state.lock();
         state.ends.remove(&handle.0);
+        state.filled.remove(&handle.0);
         if state.caching.get(&dir) == Some(&handle.0) {
             state.caching.remove(&dir);
         }

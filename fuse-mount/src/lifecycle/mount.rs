@@ -111,7 +111,7 @@ impl Mounted {
             invalidator,
             punches: Arc::default(),
             forgotten: to_reaper,
-            stale,
+            stale: stale_attributes::Pending::new(stale),
             last_written: Default::default(),
             kernel: Default::default(),
             seals,

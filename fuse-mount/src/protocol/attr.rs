@@ -21,11 +21,18 @@ pub(crate) fn queried_ttl(attr: &FileAttr) -> Duration {
     let is_sparse = attr.kind == FileType::RegularFile && attr.blocks * 512 < attr.size;
     match attr.kind {
         _ if is_sparse => Duration::ZERO,
+        // The disk frees the blocks of a hole or a truncation only when that change is applied.
+        FileType::RegularFile if attr.size > HOLES_FROM && is_recent(attr.ctime) => Duration::from_secs(1),
         FileType::Directory => TTL,
         // If the removal of one name has an unknown outcome, nothing tells us which inode to invalidate.
         _ if attr.nlink > 1 => Duration::from_secs(600),
         _ => TTL,
     }
+}
+
+fn is_recent(time: SystemTime) -> bool {
+    let since_1970 = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    holdfast_system::clock::since_1970().abs_diff(since_1970) < Duration::from_secs(60)
 }
 
 /// Returns how long the kernel may cache the attributes in the reply to a change. Their block count assumes that the

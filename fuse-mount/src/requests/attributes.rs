@@ -5,6 +5,7 @@ use crate::cache::invalidation::WHOLE_FILE;
 use crate::protocol::attr;
 use crate::protocol::reply::{Refuse, inode};
 use crate::requests::dispatcher::Dispatcher;
+use crate::requests::stale_attributes::Stale;
 use crate::traffic;
 use fuser::ReplyAttr;
 use holdfast_replicator::write::request::Wait;
@@ -24,6 +25,7 @@ impl<B: Backend> Dispatcher<B> {
                     && empties
                     && inode.class == Class::Recordings
                 {
+                    dispatcher.note_stale(Stale::Now(inode.parent));
                     dispatcher.invalidator.invalidate_pages(inode.parent, WHOLE_FILE, || {});
                 }
                 Self::respond_with_attributes(dispatcher, outcome, reply);

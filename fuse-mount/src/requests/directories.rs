@@ -4,6 +4,7 @@
 
 use crate::backend::Backend;
 use crate::cache::invalidation::WHOLE_FILE;
+use crate::cache::listings::DIRENT;
 use crate::protocol::attr;
 use crate::requests::dispatcher::Dispatcher;
 use bytes::Bytes;
@@ -27,8 +28,7 @@ pub(crate) struct DirEntry {
 /// True if the caller's buffer has no room for the entry.
 pub(crate) type Full = bool;
 
-/// The sizes of `struct fuse_dirent`, which precedes the name, and of `struct fuse_entry_out`, which precedes both.
-const DIRENT: usize = 24;
+/// The size of `struct fuse_entry_out`, which precedes an entry that has attributes.
 const ATTRIBUTES: usize = 128;
 
 /// The space that is left in the caller's buffer. It determines how many entries to read.
@@ -127,6 +127,20 @@ impl<B: Backend> Dispatcher<B> {
         {
             // This fails only when the mount has ended.
             let _ = kernel.invalidate_pages(dir, &WHOLE_FILE);
+        }
+    }
+
+    /// Must be called before each reply with entries. It keeps the kernel from using a cache that would break `seekdir`.
+    ///
+    /// A reader holds a page only while it copies names from it, so this waits for no request.
+    pub(crate) fn note_listed<'a>(
+        &self,
+        (dir, handle, offset): (Ino, FileHandle, u64),
+        entries: impl Iterator<Item = &'a DirEntry>,
+    ) {
+        let entries = Vec::from_iter(entries.map(|entry| (entry.offset, entry.name.len())));
+        if self.listings.may_end_at_page(dir, handle, offset, &entries) {
+            self.drop_open_listing(dir);
         }
     }
 

@@ -15,7 +15,7 @@ use crate::protocol::attr;
 use crate::protocol::reply::{Refuse, inode};
 use crate::read_pool::{PendingReply, ReadPool};
 use crate::requests::seal::Seals;
-use crate::requests::stale_attributes::Stale;
+use crate::requests::stale_attributes::{Pending, Stale};
 use fuser::{FileAttr, ReplyEmpty, ReplyEntry};
 use holdfast_replicator::write::request::{Failure, Request, Wait};
 use holdfast_storage::meta::record::Inode;
@@ -41,8 +41,7 @@ pub(crate) struct Dispatcher<B> {
     pub(crate) punches: Arc<Punches>,
     /// Sends the orphans that the kernel has forgotten to the reaper.
     pub(crate) forgotten: Sender<Ino>,
-    /// Sends what each change has altered to `stale_attributes::serve`.
-    pub(crate) stale: Sender<Stale>,
+    pub(crate) stale: Pending,
     /// The inode of the last write, until its size is queried.
     pub(crate) last_written: AtomicU64,
     pub(crate) kernel: OnceLock<Weak<Kernel>>,
@@ -205,11 +204,8 @@ impl<B: Backend> Dispatcher<B> {
     }
 
     pub(crate) fn note_stale(&self, stale: Stale) {
-        // Both fail only when the mount has ended.
-        match (stale, self.kernel.get().and_then(Weak::upgrade)) {
-            (Stale::Permissions(ino), Some(kernel)) => drop(kernel.invalidate_attributes(ino)),
-            (stale, _) => drop(self.stale.send(stale)),
-        }
+        let kernel = self.kernel.get().and_then(Weak::upgrade);
+        self.stale.note(stale, kernel.as_deref());
     }
 
     /// Makes the kernel drop the names and the file that a change with an unknown outcome may have affected.

@@ -569,7 +569,8 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
             })?;
             Ok(found)
         };
-        self.dispatcher.query(reply, find, |_, found, mut reply| {
+        self.dispatcher.query(reply, find, move |dispatcher, found, mut reply| {
+            dispatcher.note_listed((dir, fh, offset), found.iter());
             for entry in found {
                 let name = OsStr::from_bytes(&entry.name);
                 if reply.add(INodeNo(entry.ino.0), entry.offset, entry.kind, name) {
@@ -605,6 +606,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
             if offset > 0 && !found.is_empty() {
                 traffic::count_scan();
             }
+            dispatcher.note_listed((dir, fh, offset), found.iter().map(|(_, entry)| entry));
             for (attr, entry) in found {
                 let name = OsStr::from_bytes(&entry.name);
                 let ttl = dispatcher.open_files.deletions.name_ttl(entry.ino, queried_ttl(&attr));

@@ -4,14 +4,16 @@
 //! back. It detects such a reply after a write or a `setattr`, and after our invalidation, but not after other changes.
 
 use crate::backend::Backend;
+use crate::cache::invalidation::WHOLE_FILE;
 use crate::cache::kernel::Kernel;
 use crate::requests::dispatcher::Dispatcher;
 use bytes::Bytes;
 use holdfast_storage::plan::op::Op;
 use holdfast_storage::types::Ino;
-use std::collections::HashSet;
+use parking_lot::Mutex;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Weak;
-use std::sync::mpsc::Receiver;
+use std::sync::mpsc::{Receiver, Sender};
 use std::time::Duration;
 use tracing::debug;
 
@@ -19,12 +21,11 @@ use tracing::debug;
 const BATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// Something whose attributes a change has altered.
-#[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Stale {
     Inode(Ino),
-    /// An ACL may have changed this inode's mode, so it is invalidated before the reply. Later, that could make the
-    /// kernel ignore the new mode while it checks an access.
-    Permissions(Ino),
+    /// This inode is invalidated before the reply, and not again for earlier changes. If an ACL has changed its mode, a
+    /// later invalidation could make the kernel ignore the new mode while it checks an access.
+    Now(Ino),
     /// A directory, and the inode that has this name in it after a rename.
     Renamed(Ino, Bytes),
 }
@@ -39,7 +40,7 @@ impl Stale {
             | Op::Link { parent: ino, .. }
             | Op::Fallocate { ino, .. }
             | Op::SetClass { ino, .. } => [Some(Self::Inode(*ino)), None],
-            Op::SetXattr { ino, .. } | Op::RemoveXattr { ino, .. } => [Some(Self::Permissions(*ino)), None],
+            Op::SetXattr { ino, .. } | Op::RemoveXattr { ino, .. } => [Some(Self::Now(*ino)), None],
             Op::Rename {
                 from,
                 from_name,
@@ -57,29 +58,84 @@ impl Stale {
     }
 }
 
+/// What the next batch invalidates.
+pub(crate) struct Pending {
+    /// Each inode is invalidated under this lock, so none is after `note` has taken it out.
+    inodes: Mutex<BTreeSet<Ino>>,
+    /// Wakes `serve`, with a directory and a name to look up after a rename.
+    changes: Sender<Option<(Ino, Bytes)>>,
+}
+
+impl Pending {
+    pub(crate) fn new(changes: Sender<Option<(Ino, Bytes)>>) -> Self {
+        let inodes = Mutex::default();
+        Self { inodes, changes }
+    }
+
+    /// Sending and invalidating fail only when the mount has ended.
+    pub(crate) fn note(&self, stale: Stale, kernel: Option<&Kernel>) {
+        let (ino, renamed) = match stale {
+            Stale::Now(ino) => {
+                self.inodes.lock().remove(&ino);
+                return drop(kernel.map(|kernel| kernel.invalidate_attributes(ino)));
+            }
+            Stale::Inode(ino) => (ino, None),
+            Stale::Renamed(parent, name) => (parent, Some((parent, name))),
+        };
+        self.inodes.lock().insert(ino);
+        let _ = self.changes.send(renamed);
+    }
+}
+
 /// Invalidates what arrives, until the mount ends.
-pub(crate) fn serve<B: Backend>(changes: &Receiver<Stale>, kernel: &Kernel, dispatcher: &Weak<Dispatcher<B>>) {
+pub(crate) fn serve<B: Backend>(
+    changes: &Receiver<Option<(Ino, Bytes)>>,
+    kernel: &Kernel,
+    dispatcher: &Weak<Dispatcher<B>>,
+) {
     for first in changes {
         #[expect(clippy::disallowed_methods, reason = "this batches work and waits for nothing")]
         std::thread::sleep(BATCH_DELAY);
         let Some(dispatcher) = dispatcher.upgrade() else { return };
-        let mut inodes = HashSet::new();
-        for stale in HashSet::<Stale>::from_iter(changes.try_iter().chain([first])) {
-            match stale {
-                Stale::Inode(ino) | Stale::Permissions(ino) => inodes.extend([ino]),
-                Stale::Renamed(parent, name) => {
-                    inodes.insert(parent);
-                    // An inode that has lost the name again is invalidated because of that change.
-                    inodes.extend(dispatcher.backend.lookup(parent, &name).map(|(ino, _)| ino));
+        let pending = &dispatcher.stale.inodes;
+        for (parent, name) in HashSet::<_>::from_iter(changes.try_iter().chain([first]).flatten()) {
+            // An inode that has lost the name again is invalidated because of that change.
+            if let Ok((ino, _)) = dispatcher.backend.lookup(parent, &name) {
+                pending.lock().insert(ino);
+                // A directory has another `..` now.
+                if dispatcher.listings.is_caching(ino) {
+                    dispatcher.invalidator.invalidate_pages(ino, WHOLE_FILE, || {});
                 }
             }
         }
-        drop(dispatcher);
-        for ino in inodes {
-            if let Err(error) = kernel.invalidate_attributes(ino) {
+        let batch = pending.lock().clone();
+        for ino in batch {
+            let mut pending = pending.lock();
+            if pending.remove(&ino)
+                && let Err(error) = kernel.invalidate_attributes(ino)
+            {
                 // The mount is most likely ending, and then the kernel caches nothing any more.
                 debug!(%error, "cannot invalidate the kernel's cache");
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_acl_takes_its_inode_out_of_the_next_batch() {
+        let pending = Pending::new(std::sync::mpsc::channel().0);
+        for stale in [
+            Stale::Inode(Ino(2)),
+            Stale::Inode(Ino(3)),
+            Stale::Renamed(Ino(2), Bytes::new()),
+            Stale::Now(Ino(2)),
+        ] {
+            pending.note(stale, None);
+        }
+        assert_eq!(*pending.inodes.lock(), BTreeSet::from([Ino(3)]));
     }
 }

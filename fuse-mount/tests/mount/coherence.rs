@@ -134,6 +134,39 @@ fn listings_show_what_the_model_demands_through_changes_seeks_and_failovers() {
 }
 
 #[test]
+fn a_seek_to_a_removed_name_continues_whatever_the_length_of_the_listing() {
+    // With 126 of these names, the kernel's cache ends exactly at the end of a page.
+    for count in 126..129 {
+        let fs = Fixture::new();
+        let mut names: Names = (0..count).map(|number| format!("f{number:03}")).collect();
+        names.iter().for_each(|name| fs::write(fs.path(name), "").unwrap());
+        let mut reader = Reader::new(File::open(fs.path(".")).unwrap(), &names);
+        while reader.read(&names) {}
+        let (removed, position) = reader.shown[9].clone();
+        fs::remove_file(fs.path(&names.take(&removed).unwrap())).unwrap();
+        for _ in 0..2 {
+            reader = Reader::new(reader.handle, &names);
+            while reader.read(&names) {}
+        }
+        reader.shown.truncate(9);
+        seek(&reader.handle, SeekFrom::Start(position)).unwrap();
+        while reader.read(&names) {}
+    }
+}
+
+#[test]
+fn the_blocks_of_a_file_that_has_just_changed_are_asked_for_again() {
+    let fs = Fixture::new();
+    fs::write(fs.path("file"), vec![1; 1 << 20]).unwrap();
+    let file = File::open(fs.path("file")).unwrap();
+    let blocks = || rustix::fs::fstat(&file).unwrap().st_blocks;
+    assert_eq!(blocks(), 2048);
+    // The store frees the blocks after the reply, which the kernel does not learn.
+    fs.backend.free_blocks(Ino(rustix::fs::fstat(&file).unwrap().st_ino));
+    eventually("the kernel has the new count", || blocks() == 0);
+}
+
+#[test]
 fn a_moved_directory_lists_its_new_parent() {
     let fs = Fixture::new();
     fs::create_dir_all(fs.path("old/moved")).unwrap();
@@ -143,7 +176,13 @@ fn a_moved_directory_lists_its_new_parent() {
         all.iter().find(|entry| entry.file_name() == c"..").unwrap().ino()
     };
     assert_ne!(parent_of("old/moved"), Ino::ROOT.0);
+    let mut open = rustix::fs::Dir::new(File::open(fs.path("old/moved")).unwrap()).unwrap();
+    assert_eq!(open.by_ref().count(), 2);
     fs::rename(fs.path("old/moved"), fs.path("moved")).unwrap();
+    eventually("the open directory has its new parent", || {
+        open.rewind();
+        open.by_ref().flatten().any(|entry| entry.ino() == Ino::ROOT.0)
+    });
     assert_eq!(parent_of("moved"), Ino::ROOT.0);
 }
 

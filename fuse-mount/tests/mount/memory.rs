@@ -202,6 +202,10 @@ impl Memory {
         self.state().held.len()
     }
 
+    pub(crate) fn free_blocks(&self, ino: Ino) {
+        self.state().files.remove(&ino);
+    }
+
     pub(crate) fn inodes(&self) -> usize {
         self.state().meta.0.keys().filter(|key| key[0] == b'i').count()
     }
