@@ -100,5 +100,6 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "it writes only the corpus")]
 #[path = "../../../tests/fuzz/src/kept.rs"]
 mod kept;

@@ -106,7 +106,7 @@ impl Keeper {
             .and_then(|call_id| self.entries.get(call_id)?.splice.as_ref());
         match (call_id, splice) {
             (Some(call_id), Some(splice)) if splice.call_id == packet.message.call_id() => {
-                self.forward(&call_id, packet)
+                self.forward(&call_id, packet);
             }
             (Some(call_id), None) if packet.message.method == "INVITE" => self.hold_back(&call_id, packet),
             _ if Mutation::UnknownInviteLeaves.is_on() => return true,

@@ -9,7 +9,7 @@ impl Message {
         Self::default().with("Action", name)
     }
 
-    pub(crate) fn with(mut self, key: &str, value: impl ToString) -> Self {
+    pub(crate) fn with(mut self, key: &str, value: impl std::fmt::Display) -> Self {
         self.0.push((key.to_owned(), value.to_string()));
         self
     }

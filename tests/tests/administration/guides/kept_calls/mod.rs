@@ -16,6 +16,8 @@ const CALL_RECORDS: &str = "cat /var/log/asterisk/cdr-csv/Master.csv";
 const CHANNELS: &str = "asterisk -rx 'core show channels count'";
 const OUTCOME: &str = "holdfast events | grep ' kept, ' | tail -n 1";
 
+type Fault<'a> = Box<dyn FnOnce() + Send + 'a>;
+
 /// Prints what explains a failure.
 struct Evidence<'a>(&'a Machines);
 
@@ -49,7 +51,7 @@ fn migrate(machines: &Machines, variables: &str, option: &str) {
 }
 
 /// The faults that the calls go through in a row. Each returns when the cluster is whole again.
-fn faults(machines: &Machines) -> [(&'static str, Box<dyn FnOnce() + Send + '_>); 3] {
+fn faults(machines: &Machines) -> [(&'static str, Fault<'_>); 3] {
     let [n1, n2, _] = machines.all() else { unreachable!() };
     let cut = || {
         machines.set_link("n1", false).unwrap();
@@ -182,7 +184,7 @@ fn calls_go_on(machines: &Machines, phones: &Phones) {
     phones.wait_heard(&kept);
     let first_ids = run("asterisk -rx 'core show channels concise'");
 
-    let survive = |name: &str, fault: Box<dyn FnOnce() + Send + '_>, kept: &[(u32, u32)]| {
+    let survive = |name: &str, fault: Fault<'_>, kept: &[(u32, u32)]| {
         let since = now();
         fault();
         phones.wait_heard(kept);
