@@ -85,6 +85,9 @@ impl Found {
             if length == 0 {
                 return Ok(Self { length: at, wrong });
             }
+            if at == 0 {
+                pattern.undo_repair(&mut buffer[..length], file.metadata()?.len());
+            }
             wrong = wrong.or_else(|| pattern.first_difference(at, &buffer[..length]));
             at += length as u64;
         }

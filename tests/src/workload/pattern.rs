@@ -44,6 +44,18 @@ impl Pattern {
         bytes
     }
 
+    /// Takes the beginning of a file with this length. If Holdfast has put the right sizes into its header, as it does
+    /// after a failover, they become unknown again.
+    pub fn undo_repair(&self, start: &mut [u8], length: u64) {
+        let audio = length.saturating_sub(WAV_HEADER.len() as u64) as u32;
+        let mut repaired = WAV_HEADER;
+        repaired[4..8].copy_from_slice(&(audio + 36).to_le_bytes());
+        repaired[40..].copy_from_slice(&audio.to_le_bytes());
+        if !self.header.is_empty() && start.starts_with(&repaired) {
+            start[..WAV_HEADER.len()].copy_from_slice(&WAV_HEADER);
+        }
+    }
+
     /// Compares `found` with the bytes expected at `offset`, and returns the file offset of the first difference.
     pub fn first_difference(&self, offset: u64, found: &[u8]) -> Option<u64> {
         let right = self.bytes(offset, found.len());
@@ -96,6 +108,18 @@ mod tests {
         mixed[40_000..].copy_from_slice(&version(8, LEN)[40_000..]);
         assert_eq!(version_in(&mixed, LEN), None);
         assert_eq!(version_in(&version(7, LEN)[..50_000], LEN), None);
+    }
+
+    #[test]
+    fn only_the_right_sizes_count_as_a_repair() {
+        let pattern = Pattern::of("call.wav");
+        for (length, difference) in [(144, None), (146, Some(4))] {
+            let mut file = pattern.bytes(0, 144);
+            file[4..8].copy_from_slice(&136_u32.to_le_bytes());
+            file[40..44].copy_from_slice(&100_u32.to_le_bytes());
+            pattern.undo_repair(&mut file, length);
+            assert_eq!(pattern.first_difference(0, &file), difference);
+        }
     }
 
     #[test]

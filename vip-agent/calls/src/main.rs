@@ -16,7 +16,7 @@ struct Arguments {
     #[arg(long, value_name = "DIR", default_value = "/etc/asterisk", global = true)]
     settings: PathBuf,
     /// The daemon's socket
-    #[arg(long, value_name = "PATH", default_value = holdfast_config::defaults::SOCKET, global = true)]
+    #[arg(long, value_name = "PATH", default_value = host::SOCKET, global = true)]
     socket: PathBuf,
 }
 

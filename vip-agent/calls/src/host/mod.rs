@@ -14,6 +14,8 @@ use anyhow::{Context as _, Result};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 
+pub use holdfast_config::defaults::SOCKET;
+
 pub use self::driver::{Options, run};
 pub use self::manager_user::remove_user;
 
