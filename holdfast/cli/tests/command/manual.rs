@@ -70,7 +70,7 @@ const WITHDRAWN: &[(&[&str], &str)] = &[
 /// The code's words for a problem. They may appear in the internals, but not where a user reads them.
 const INTERNAL_WORDS: [&str; 4] = ["alarm", "alarms", "a finding", "findings"];
 
-const MANUAL_WORDS_MAX: usize = 35_000;
+const MANUAL_WORDS_MAX: usize = 31_600;
 /// The pages that do not count against `MANUAL_WORDS_MAX`.
 const REFERENCES: [&str; 5] = ["cli.md", "configuration.md", "problems.md", "releases.md", "status.md"];
 
