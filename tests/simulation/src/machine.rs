@@ -132,6 +132,8 @@ pub struct Machine {
     /// The timeline of the store; see `promises::timeline`. An empty store keeps the timeline of the store that it
     /// replaced.
     pub timeline: usize,
+    /// The timeline from which the store was last resynced. The entries that it awaits belong to that one.
+    pub resync_timeline: usize,
     /// The machine got an empty store, and has neither been resynced nor committed an entry since.
     pub is_blank: bool,
     /// The index of the last entry that the node has committed.
@@ -193,6 +195,7 @@ impl Machine {
             is_tampered: false,
             was_damaged: false,
             timeline: 0,
+            resync_timeline: 0,
             is_blank: false,
             committed: 0,
             given_up: 0,

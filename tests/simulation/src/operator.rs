@@ -105,7 +105,9 @@ impl World {
             let reports_conflict = self.reports_conflict(id);
             let awaited = machine.replica().and_then(|it| it.store.awaited_entries());
             let newest = machine.committed.max(awaited.map_or(0, |span| span.last.0));
-            if machine.timeline == self.machines[active as usize - 1].timeline {
+            // A resynced store can follow the log of one timeline while it has files of another.
+            let is_mixed = awaited.is_some() && machine.resync_timeline != machine.timeline;
+            if machine.timeline == self.machines[active as usize - 1].timeline && !(is_mixed && reports_conflict) {
                 if is_obsolete {
                     self.judge
                         .blame(self.now_us, ONE_HISTORY, format!("n{id} is obsolete without a reason"));

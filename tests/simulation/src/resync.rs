@@ -358,6 +358,7 @@ impl World {
             machine.may_have_forgotten,
         ) = Default::default();
         machine.committed = joint.checkpoint.0;
+        machine.resync_timeline = machine.timeline;
         let is_intact = receiving.target.counts.damaged == 0;
         let store_ids = machine.store_ids.load();
         let finished = resync::finish(receiving.target, store_ids, &receiving.identity, store, joint);

@@ -96,6 +96,12 @@ fn a_new_file_system_has_no_orders_of_an_earlier_one() {
     must_be_kept(&outcome_of(119_648));
 }
 
+/// A survivor is reverted after two nodes have copied its files, but before they have the entries that wrote those.
+#[test]
+fn copies_of_a_reverted_survivor_report_a_conflict_and_are_replaced() {
+    must_be_kept(&outcome_of(540_378_029));
+}
+
 /// `holdfast-sim --scenarios` plays the same scenario for the same seed.
 fn assert_scenario_holds(seed: u64) {
     let scenario = &SCENARIOS[seed as usize % SCENARIOS.len()];
