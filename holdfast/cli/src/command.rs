@@ -79,7 +79,7 @@ Example:
     /// List, verify, repair, restore, hold or purge call recordings, on the active node
     #[command(subcommand, after_help = "Example:\n  holdfast recordings list")]
     Recordings(holdfast_recordings::commands::Recordings),
-    /// Move the active role to another node gracefully. This restarts the PBX and interrupts calls
+    /// Move the active role to another node. This restarts the PBX and interrupts calls
     ///
     /// The command waits until the PBX is healthy on the node that takes over, and exits with 1 if it fails there.
     #[command(after_help = "Examples:\n  holdfast switchover\n  holdfast switchover n2")]
@@ -112,7 +112,7 @@ Example:
     Join(node::Join),
     /// Restart the cluster from this node's replica after both other nodes are permanently lost
     Recover(recover::Recover),
-    /// Validate, compare or apply the configuration, update its profile, or change the timers
+    /// Validate, compare or apply the configuration, update its profile, or change a common setting
     #[command(subcommand, after_help = "Example:\n  holdfast config validate")]
     Config(Config),
     /// Check this machine, its disk and its network, and say what to change

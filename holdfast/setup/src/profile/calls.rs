@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_cluster::server::output;
+use holdfast_cluster::server::{output, run};
 use holdfast_config::{Config, Unit, UnitControl};
 use holdfast_system::escape;
 use toml_edit::{Array, DocumentMut, Item};
@@ -45,6 +45,14 @@ pub(crate) fn command(config: &Config, task: &str) -> Result<Vec<String>> {
         words.push(format!("--socket={}", config.socket.display()));
     }
     Ok(words)
+}
+
+/// Removes the user of Asterisk's manager interface, if this configuration keeps calls.
+pub(crate) fn remove_user(config: &Config) -> Result<()> {
+    match is_on(&config.units) {
+        true => run(&command(config, "remove-user")?),
+        false => Ok(()),
+    }
 }
 
 /// Fails if this server's Asterisk or packages lack something.

@@ -2,6 +2,7 @@
 
 mod asterisk;
 mod backups;
+mod by_hand;
 mod certificates;
 mod course;
 mod crashes;

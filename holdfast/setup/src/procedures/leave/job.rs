@@ -28,6 +28,7 @@ use super::pbx;
 use super::read_only::{self, ReadOnly};
 use crate::migrate::old_pbx::{command, control_limit, run_detached, run_within, shell};
 use crate::migrate::users;
+use crate::profile::calls;
 use crate::server::fail2ban::Fail2ban;
 use crate::server::preflight::network::is_local;
 use crate::server::{firewall, leaving};
@@ -204,7 +205,8 @@ impl Job {
             Action::StartHere => self.start_here(cx, config),
             Action::StartAlone => self
                 .start_here(cx, config)
-                .and_then(|()| enable(cx, config, &self.addresses)),
+                .and_then(|()| enable(cx, config, &self.addresses))
+                .and_then(|()| calls::remove_user(config)),
             _ => bail!("leaving has no action {action:?}"),
         }
     }

@@ -328,4 +328,9 @@ fn many_calls_survive_and_status_reports_missing_rules() {
     sh(node, "mv /root/iptables-restore /usr/sbin");
     ordinary::wait_ok(node);
     calls.into_iter().for_each(|[caller, _]| caller.hang_up().unwrap());
+    sh(
+        node,
+        "asterisk -rx 'manager show users' | grep holdfast; holdfast leave --yes",
+    );
+    assert!(!sh(node, "asterisk -rx 'manager show users'").contains("holdfast"));
 }
