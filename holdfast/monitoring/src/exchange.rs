@@ -1,5 +1,5 @@
 //! Both ends of the exchange of events between nodes. `read` answers a peer or `holdfast events`, and `hear` processes
-//! a peer's answer. The answer also carries the node's alert targets, traffic counters and last handover.
+//! a peer's answer. The answer also carries the node's alert targets, traffic counters, last handover and last service.
 
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ impl Monitor {
             subscriptions: targets::subscriptions(&self.settings().alerts),
             traffic: Some(traffic::own()),
             handover: self.roles.own_handover(),
+            unserved_ms: self.service.lock().unserved_ms(boottime_ms()),
         }
     }
 
@@ -38,6 +39,7 @@ impl Monitor {
             }
             self.traffic.update(name, traffic);
         }
+        self.service.lock().hear(response.unserved_ms, boottime_ms());
         self.peer_subscriptions
             .lock()
             .insert(name.to_owned(), response.subscriptions);

@@ -13,6 +13,7 @@ pub mod history;
 mod memory_pressure;
 mod monitor;
 pub mod onsets;
+mod outages;
 pub mod panics;
 mod recorder;
 pub mod role_events;
@@ -44,6 +45,7 @@ pub fn start(config: &Config) -> anyhow::Result<Arc<Monitor>> {
             .collect();
         tokio::join!(
             restarting(|| events::file::persist(monitor.journal.clone(), store.clone(), monitor.stored.clone())),
+            restarting(|| outages::file::persist(monitor, store.clone())),
             restarting(|| recorder::run(monitor)),
             futures::future::join_all(alerts),
         );

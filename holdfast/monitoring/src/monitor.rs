@@ -23,7 +23,7 @@ use crate::events::journal::{Entry, Journal};
 use crate::events::{Draft, Event, file, kind};
 use crate::roles::Roles;
 use crate::targets::{self, Target};
-use crate::traffic;
+use crate::{outages, traffic};
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 /// A status that is older than this is neither served nor acted on.
@@ -80,6 +80,7 @@ pub struct Monitor {
     pub roles: Roles,
     pub(crate) counters: Counters,
     pub(crate) traffic: traffic::History,
+    pub(crate) service: Mutex<outages::Tracker>,
     settings: watch::Sender<Arc<Monitoring>>,
     redactor: watch::Sender<Redactor>,
     pub(crate) snapshot: watch::Sender<Option<Arc<Snapshot>>>,
@@ -111,6 +112,7 @@ impl Monitor {
             roles: Roles::default(),
             counters: Counters::default(),
             traffic: traffic::History::default(),
+            service: Mutex::new(outages::file::load(&config.store.path)),
             settings: watch::channel(Arc::new(settings)).0,
             redactor: watch::Sender::new(Redactor::for_operators(&config.file)),
             snapshot: watch::channel(None).0,

@@ -1,12 +1,13 @@
 //! Records the events that follow from the cluster's status.
 //!
-//! Every node records its own unit restarts, resyncs and repairs. The problems of the cluster are recorded only by the
+//! Every node records its own unit restarts, resyncs and repairs, and the outages that it ends. The problems of the cluster are recorded only by the
 //! node on duty (see `duty`).
 
 use std::sync::atomic::Ordering;
 
 use holdfast_health::catalog::Severity;
 use holdfast_health::status::Health;
+use holdfast_health::status::view::Cluster;
 use holdfast_system::clock::{boottime_ms, unix_ms};
 
 use crate::alerts::incidents;
@@ -15,6 +16,7 @@ use crate::events::own_node::{self, OwnNode};
 use crate::events::problems::{Observation, TRANSIENT_MS, Tracker};
 use crate::events::{Event, kind};
 use crate::monitor::{Monitor, Snapshot};
+use crate::outages;
 
 /// A node records no problems for this long after its first status, because it has yet to hear from its peers.
 const STARTUP_MS: u64 = 5000;
@@ -59,10 +61,12 @@ pub(super) async fn run(monitor: &Monitor) {
                 |name: &str| snapshot.assessment.health < Health::Critical && could_take_over(&snapshot, name);
             drafts.extend(incidents::recovery(&alarms, unix_ms(), is_ready));
         }
+        let cluster = Cluster::of(&snapshot.status);
+        drafts.extend(outages::observe(monitor, &cluster, snapshot.at_ms));
         for draft in drafts {
             monitor.record(draft);
         }
-        monitor.traffic.advance(&monitor.node, now_ms, unix_ms());
+        monitor.traffic.advance(&cluster, now_ms, unix_ms());
     }
 }
 

@@ -8,6 +8,7 @@ use holdfast_cluster::node::peers::{Client, admit};
 use holdfast_proto::events::events_client::EventsClient;
 use holdfast_proto::events::events_server::Events;
 use holdfast_proto::events::{ReadRequest, ReadResponse};
+use holdfast_system::clock::boottime_ms;
 use tonic::{Request, Response, Status};
 
 use crate::Monitor;
@@ -40,8 +41,12 @@ pub async fn pull(monitor: Arc<Monitor>, client: Arc<Client>, peer: String) {
                 .await
         };
         // The status already reports a peer that does not answer.
-        if let Ok(response) = client.call(&peer, ANSWER_WITHIN, request).await {
+        let asked_ms = boottime_ms();
+        if let Ok(mut response) = client.call(&peer, ANSWER_WITHIN, request).await {
             after = response.next;
+            // A late answer must not make the last service look more recent.
+            let late_ms = boottime_ms().saturating_sub(asked_ms + u64::from(WAIT_MS));
+            response.unserved_ms = response.unserved_ms.saturating_add(late_ms);
             monitor.hear(&peer, response);
             continue;
         }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use holdfast_fuse_mount::traffic::{self, BOUNDS_US};
+use holdfast_health::status::view::Cluster;
 use holdfast_proto::events::Traffic;
 use holdfast_system::clock::boottime_ms;
 use parking_lot::Mutex;
@@ -25,12 +26,12 @@ pub(crate) fn own() -> Traffic {
     }
 }
 
-/// One step of the plots. A latency is `None` if there was no such request.
+/// One step of the plots. A latency is `None` if there was no such request, and all figures are if they are unknown.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub(crate) struct Point {
     unix_ms: u64,
-    written_bytes_per_s: u64,
-    read_bytes_per_s: u64,
+    written_bytes_per_s: Option<u64>,
+    read_bytes_per_s: Option<u64>,
     write_p50_us: Option<u64>,
     write_p99_us: Option<u64>,
     fsync_p50_us: Option<u64>,
@@ -57,14 +58,26 @@ impl History {
     }
 
     /// Adds a point if one is due.
-    pub(super) fn advance(&self, own_name: &str, now_ms: u64, unix_ms: u64) {
+    pub(super) fn advance(&self, cluster: &Cluster<'_>, now_ms: u64, unix_ms: u64) {
         if now_ms < self.0.lock().next_ms {
             return;
         }
-        self.update(own_name, own());
+        self.update(&cluster.status.asked, own());
         let state = &mut *self.0.lock();
         state.next_ms = now_ms + STEP_MS;
-        state.points.push_back(point(state.nodes.values(), unix_ms));
+        let has_reported = |name| (state.nodes.get(name)).is_some_and(|(before, latest)| latest.at_ms > before.at_ms);
+        // Without an active node, only the reports of all nodes show that there was no traffic.
+        let is_known = match cluster.active() {
+            Some(active) => has_reported(active.name),
+            None => cluster.nodes.iter().all(|node| node.removed || has_reported(node.name)),
+        };
+        state.points.push_back(match is_known {
+            true => point(state.nodes.values(), unix_ms),
+            false => Point {
+                unix_ms,
+                ..Point::default()
+            },
+        });
         if state.points.len() > POINTS_MAX {
             state.points.pop_front();
         }
@@ -73,8 +86,14 @@ impl History {
         }
     }
 
-    pub(crate) fn points(&self) -> Vec<Point> {
-        self.0.lock().points.iter().cloned().collect()
+    /// Returns the newest `limit` points, oldest first.
+    pub(crate) fn points(&self, limit: usize) -> Vec<Point> {
+        let points = &self.0.lock().points;
+        points
+            .iter()
+            .skip(points.len().saturating_sub(limit))
+            .cloned()
+            .collect()
     }
 }
 
@@ -95,8 +114,8 @@ fn point<'a>(nodes: impl Iterator<Item = &'a (Traffic, Traffic)>, unix_ms: u64) 
     }
     Point {
         unix_ms,
-        written_bytes_per_s: written,
-        read_bytes_per_s: read,
+        written_bytes_per_s: Some(written),
+        read_bytes_per_s: Some(read),
         write_p50_us: quantile_us(&writes, 0.5),
         write_p99_us: quantile_us(&writes, 0.99),
         fsync_p50_us: quantile_us(&fsyncs, 0.5),
@@ -141,7 +160,8 @@ mod tests {
         let active = (traffic(1000, 500, &[7, 0, 0]), traffic(3000, 4500, &[7, 98, 2]));
         let restarted = (traffic(1000, 9000, &[50]), traffic(3000, 0, &[0]));
         let expected = Point {
-            written_bytes_per_s: 2000,
+            written_bytes_per_s: Some(2000),
+            read_bytes_per_s: Some(0),
             write_p50_us: Some(75),
             write_p99_us: Some(175),
             ..Point::default()

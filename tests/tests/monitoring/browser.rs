@@ -130,6 +130,11 @@ impl Browser {
         self.call("Emulation.setEmulatedMedia", &features);
     }
 
+    pub(super) fn throttle(&mut self, bytes_per_s: u32) {
+        let line = json!({ "offline": false, "latency": 100, "downloadThroughput": bytes_per_s, "uploadThroughput": bytes_per_s });
+        self.call("Network.emulateNetworkConditions", &line);
+    }
+
     pub(super) fn screenshot(&mut self, file: &Path) {
         let image = self.call("Page.captureScreenshot", &json!({ "captureBeyondViewport": true }));
         fs::write(file, BASE64_STANDARD.decode(image["data"].as_str().unwrap()).unwrap()).unwrap();

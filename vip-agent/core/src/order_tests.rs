@@ -116,6 +116,8 @@ fn maintenance_reports_but_neither_restarts_nor_moves() {
     (world.sick[0], world.running[1]) = (true, false);
     run(&mut world, 120_000);
     assert_eq!((world.state(0), world.state(1)), ("unhealthy", "stopped"));
+    let units = world.core.units(at(world.now).boot);
+    assert_eq!(units[1].detail, "it has ended during maintenance");
     assert!(world.verbs().is_empty() && !world.core.gives_up(at(world.now)));
     (world.sick[0], world.orders.maintenance) = (false, false);
     run(&mut world, 2000);

@@ -499,6 +499,7 @@ impl UnitTracker {
 
     /// Moves the unit to the state that a check has found.
     fn hear_seen(&mut self, now: Now, seen: Seen, faults: &mut RaisedFaults) {
+        let keeps_detail = self.state == State::Stopped && self.unclear.is_none();
         let since = self.unclear.take().map_or(now.boot, |(since, _)| since);
         if let Seen::Unclear(why) = seen {
             // A node without a role has started nothing. If a later check finds the unit running, it is killed.
@@ -514,7 +515,8 @@ impl UnitTracker {
         match self.state {
             State::Unknown | State::Stopped | State::Stopping | State::Killing if seen == Seen::NotRunning => {
                 faults.clear((Kind::UnitKillFailed, &self.policy.name));
-                self.enter(now, State::Stopped, "");
+                let detail = keeps_detail.then(|| self.detail.clone());
+                self.enter(now, State::Stopped, detail.unwrap_or_default());
             }
             State::Stopping | State::Killing => {}
             // A script has removed its containers. A stop would hit those that it creates next.

@@ -93,6 +93,7 @@ fn node(cluster: &Cluster<'_>, node: &Node<'_>) -> Value {
         "role": node.role_word(),
         "last_known_role": has_answered.then(|| words::role(node.last_role())),
         "reachable": node.reachable,
+        "outdated": node.outdated,
         "last_heard_unix_ms": (node.last_heard_unix_ms > 0).then_some(node.last_heard_unix_ms),
         "term": known(status.term),
         "leader": (!status.leader.is_empty()).then_some(&status.leader),
@@ -114,7 +115,7 @@ fn node(cluster: &Cluster<'_>, node: &Node<'_>) -> Value {
     });
     let rest = json!({
         "vip": node.holds_vip(),
-        "vips_held": agent.map_or(&[][..], |agent| &agent.vips_held),
+        "vips_held": node.vips_held(),
         "vip_gated": node.has_vip_gate(),
         "mounted": node.reachable && status.mounted,
         "writable": node.reachable && status.writable,
@@ -171,7 +172,8 @@ fn node(cluster: &Cluster<'_>, node: &Node<'_>) -> Value {
     });
     let (healthy_unix_ms, has_changed) = cluster.last_healthy_run(node).unzip();
     document["commit"] = json!((!status.commit.is_empty()).then_some(&status.commit));
-    document["pbx_healthy"] = (node.role == Role::Active && agent.is_some_and(units_are_healthy)).into();
+    document["pbx_healthy"] =
+        (node.role == Role::Active && !node.outdated && agent.is_some_and(units_are_healthy)).into();
     document["pbx_last_healthy_unix_ms"] = healthy_unix_ms.into();
     document["software_changed_since"] = has_changed.flatten().into();
     document["snapshots"] = status

@@ -8,17 +8,48 @@ fn statuses(nodes: &[PeerView], reachable: bool) -> impl Iterator<Item = &NodeSt
     nodes.filter_map(|node| node.status.as_ref())
 }
 
+/// Returns the newest term in which a reachable node knows a leader.
+fn newest_term(nodes: &[PeerView]) -> u64 {
+    let led = statuses(nodes, true).filter(|status| !status.leader.is_empty());
+    led.map(|status| status.term).max().unwrap_or(0)
+}
+
 /// Returns the status of the active node, if it is reachable.
 pub fn active(nodes: &[PeerView]) -> Option<&NodeStatus> {
     // A node that has not heard of a later leader may still call itself active, although its lease has expired. So only
     // a claim in the newest term that has a leader counts.
-    let newest_term = statuses(nodes, true)
-        .filter(|status| !status.leader.is_empty())
-        .map(|status| status.term)
-        .max()
-        .unwrap_or(0);
-    statuses(nodes, true)
-        .find(|status| matches!(status.role(), Role::Active | Role::Handover) && status.term >= newest_term)
+    let newest_term = newest_term(nodes);
+    statuses(nodes, true).find(|status| claims_role(status) && status.term >= newest_term)
+}
+
+fn claims_role(status: &NodeStatus) -> bool {
+    matches!(status.role(), Role::Active | Role::Handover)
+}
+
+/// The longest time that a peer's answer can have been under way.
+const ANSWER_MS_MAX: u64 = 1500;
+
+/// Returns true if a peer's last answer claims the active role or a VIP in an earlier term, and may be older than the
+/// present leader's lease. A claim that is newer than that lease is a real conflict.
+pub(super) fn is_outdated(peer: &PeerView, nodes: &[PeerView]) -> bool {
+    let Some(status) = peer.status.as_ref().filter(|_| peer.reachable) else {
+        return false;
+    };
+    let holds_vip = (status.agent.as_ref()).is_some_and(|agent| agent.vip_held || !agent.vips_held.is_empty());
+    let is_older_than_lease = |leader: &NodeStatus| {
+        let view = nodes
+            .iter()
+            .find(|view| view.status.as_ref().is_some_and(|it| it.name == leader.name))?;
+        let promotion = leader.last_failover.as_ref()?;
+        // Only the age of the lease is taken from the leader's clock.
+        let age_ms = leader
+            .unix_ms
+            .saturating_sub(promotion.began_unix_ms + promotion.lease_ms);
+        Some(peer.last_heard_unix_ms + age_ms <= view.last_heard_unix_ms + ANSWER_MS_MAX)
+    };
+    (claims_role(status) || holds_vip)
+        && status.term < newest_term(nodes)
+        && active(nodes).map_or(claims_role(status), |leader| is_older_than_lease(leader) == Some(true))
 }
 
 /// Returns true if a reachable node follows a leader that does not answer status queries.

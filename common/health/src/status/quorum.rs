@@ -124,21 +124,11 @@ fn no_active_node(cluster: &Cluster<'_>, links: &Links<'_>) -> Option<Problem> {
     })
 }
 
-/// A node's claim to be active or to hold the VIP counts if it is at most this much older than the newest answer. A
-/// working node answers once a second. The limit is shorter than the time after which a problem raises an alert.
-const CLAIM_VALID_MS: u64 = 1400;
-
 /// Reports several nodes that each claim to be active, or to hold the VIP.
 fn conflicting_claims(cluster: &Cluster<'_>) -> Vec<Problem> {
     const ASK_AGAIN: &str = "One answer may be older than the other, so run `holdfast status` again. If it persists,";
     let mut problems = Vec::new();
-    // A node that has handed over and then fallen silent still counts as reachable for a while, with its old answer.
-    let heard = cluster.answering().map(|node| node.last_heard_unix_ms);
-    let newest = heard.max().unwrap_or(0);
-    let current = cluster
-        .nodes
-        .iter()
-        .filter(|node| newest.saturating_sub(node.last_heard_unix_ms) <= CLAIM_VALID_MS);
+    let current = cluster.nodes.iter().filter(|node| node.reachable && !node.outdated);
     let active: Vec<&str> = current
         .clone()
         .filter(|node| node.role == Role::Active)

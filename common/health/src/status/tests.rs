@@ -601,14 +601,24 @@ fn a_problem_of_a_newer_release_keeps_its_id_and_is_made_printable() {
 }
 
 #[test]
-fn only_current_answers_show_two_active_nodes() {
-    let mut scene = Scene::asked_on("n1");
-    scene.node("n2").set_role(Role::Active);
-    scene.agent("n2").vip_held = true;
-    for (age_ms, expected) in [(1000, 1), (2000, 0)] {
-        scene.peer("n2").last_heard_unix_ms = NOW - age_ms;
-        assert_eq!(scene.count(Kind::MultipleActive.id()), expected);
-        assert_eq!(scene.count(Kind::VipDuplicate.id()), expected);
+fn a_claim_of_an_earlier_term_conflicts_only_if_it_is_newer_than_the_present_lease() {
+    // The clock of n1 is a day ahead, and n2 has answered a moment ago.
+    for (lease_age_ms, conflicts) in [(100, false), (1500, false), (1700, true)] {
+        let mut scene = Scene::asked_on("n3");
+        scene.node("n2").set_role(Role::Active);
+        scene.agent("n2").vip_held = true;
+        scene.peer("n2").last_heard_unix_ms = NOW - 100;
+        let leader = scene.node("n1");
+        (leader.term, leader.unix_ms) = (1, NOW + 86_400_000);
+        leader.last_failover = Some(holdfast_proto::control::Failover {
+            began_unix_ms: leader.unix_ms - lease_age_ms - 900,
+            lease_ms: 900,
+            ..Default::default()
+        });
+        assert_eq!(scene.count(Kind::MultipleActive.id()), usize::from(conflicts));
+        assert_eq!(scene.count(Kind::VipDuplicate.id()), usize::from(conflicts));
+        let former = &super::json(&scene.0)["nodes"][1];
+        assert_eq!([&former["outdated"], &former["vip"]], [!conflicts, conflicts]);
     }
 }
 

@@ -5,7 +5,7 @@
 
 use crate::catalog::{Finding, Findings, Kind, Problem};
 use crate::status::keys::Key;
-use crate::status::{orders, words};
+use crate::status::{leadership, orders, words};
 use holdfast_proto::control::{AgentReport, ClusterStatus, Failover, Link, NodeStatus, Notice, Orders, PeerView, Role};
 
 /// The value of `lag_bytes` for a node that is behind by an unknown amount. No log entry is this small.
@@ -28,6 +28,8 @@ pub struct Node<'a> {
     pub address: &'a str,
     /// True if the node answers the asked daemon's status queries.
     pub reachable: bool,
+    /// True if the node's last answer claims the active role or a VIP, but is from before the present leader's time.
+    pub outdated: bool,
     /// True if an operator has removed the node from the cluster.
     pub removed: bool,
     /// When the node last answered, or 0 if it never has.
@@ -43,7 +45,7 @@ impl<'a> Cluster<'a> {
         let mut cluster = Self {
             status,
             orders: Orders::default(),
-            nodes: status.nodes.iter().map(Node::of).collect(),
+            nodes: Vec::from_iter(status.nodes.iter().map(|peer| Node::of(peer, &status.nodes))),
         };
         // The orders of a node with another file system do not apply to this cluster.
         let mut orders = Orders::default();
@@ -191,8 +193,7 @@ impl<'a> Cluster<'a> {
 
     /// Returns the names of the reachable nodes that hold this VIP, which may be an additional one.
     pub fn holders_of(&self, vip: &String) -> Vec<&str> {
-        let holds =
-            |node: &&Node<'a>| node.reachable && node.agent().is_some_and(|agent| agent.vips_held.contains(vip));
+        let holds = |node: &&Node<'a>| node.vips_held().contains(vip);
         self.nodes.iter().filter(holds).map(|node| node.name).collect()
     }
 
@@ -221,7 +222,7 @@ impl<'a> Cluster<'a> {
 }
 
 impl<'a> Node<'a> {
-    fn of(peer: &'a PeerView) -> Self {
+    fn of(peer: &'a PeerView, all: &[PeerView]) -> Self {
         let (status, name) = match &peer.status {
             Some(status) => (status.clone(), status.name.as_str()),
             None => (NodeStatus::default(), "?"),
@@ -231,6 +232,7 @@ impl<'a> Node<'a> {
             name,
             address: &peer.address,
             reachable: peer.reachable,
+            outdated: leadership::is_outdated(peer, all),
             removed: peer.removed,
             last_heard_unix_ms: peer.last_heard_unix_ms,
             role,
@@ -276,10 +278,19 @@ impl<'a> Node<'a> {
         self.reachable && self.agent().is_some_and(|agent| agent.vip_gated)
     }
 
-    /// Returns true if the node is reachable and reports that it holds the VIP. The old report of an unreachable node
-    /// must not make it look like a second holder.
+    /// Returns the agent's report if it is current. An older one must not make the node look like a second holder of a
+    /// VIP.
+    fn current_agent(&self) -> Option<&AgentReport> {
+        self.agent().filter(|_| self.reachable && !self.outdated)
+    }
+
+    /// Returns true if the node holds the first VIP.
     pub fn holds_vip(&self) -> bool {
-        self.reachable && self.agent().is_some_and(|agent| agent.vip_held)
+        self.current_agent().is_some_and(|agent| agent.vip_held)
+    }
+
+    pub(crate) fn vips_held(&self) -> &[String] {
+        self.current_agent().map_or(&[], |agent| &agent.vips_held)
     }
 
     pub fn could_take_over(&self) -> bool {

@@ -24,10 +24,13 @@ use holdfast_proto::control as proto;
 use holdfast_proto::control::AgentReport;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::{AgentFacts, register};
-use holdfast_system::clock::unix_ms;
+use holdfast_system::clock::{boottime_ms, unix_ms};
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// A working agent reports at least this often.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 /// A check of the agent that takes longer, as one of a slow Docker does, is not awaited.
 const RECHECKED_WITHIN: Duration = Duration::from_secs(3);
@@ -37,6 +40,8 @@ const RECHECKED_WITHIN: Duration = Duration::from_secs(3);
 pub(crate) struct AgentState {
     /// The last report, or `None` while the agent is not connected.
     pub(crate) report: Option<AgentReport>,
+    /// When that report has arrived, on `CLOCK_BOOTTIME`.
+    reported_ms: u64,
     /// Since when the agent has been disconnected, in milliseconds since the Unix epoch.
     pub(crate) disconnected_unix_ms: Option<u64>,
     /// The software that the most recently active node reported for its units.
@@ -56,6 +61,20 @@ pub(crate) struct AgentState {
     pub(crate) file_problems: Vec<Problem>,
     /// Why a container image that this node lacks could not be copied.
     pub(crate) image_failure: Option<String>,
+}
+
+impl AgentState {
+    /// Returns the last report as status shows it. The kernel takes the VIPs from an agent that has hung for a `lease`,
+    /// which is long before that agent counts as disconnected.
+    pub(crate) fn shown_report(&self, lease: Duration) -> Option<AgentReport> {
+        let mut report = self.report.clone()?;
+        let silence = Duration::from_millis(boottime_ms().saturating_sub(self.reported_ms));
+        if report.vip_held && silence > REPORT_EVERY + lease {
+            (report.vip_held, report.vips_held) = (false, Vec::new());
+            report.phase = "nothing, because it hangs".into();
+        }
+        Some(report)
+    }
 }
 
 /// The daemon's end of the link to vip-agent. It exists whether or not an agent is connected.
@@ -102,7 +121,7 @@ impl AgentLink {
         let mut state = self.state();
         state.disconnected_unix_ms = report.is_none().then(unix_ms);
         let rechecked = report.as_ref().and_then(|report| report.rechecked);
-        state.report = report;
+        (state.report, state.reported_ms) = (report, boottime_ms());
         // The next call takes the lock again.
         drop(state);
         self.send_facts_to_replicator();

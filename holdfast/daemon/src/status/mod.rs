@@ -22,7 +22,7 @@ use holdfast_cluster::node::cadence::next_turn;
 use holdfast_cluster::node::integrity::Integrity;
 use holdfast_cluster::node::local::LocalNode;
 use holdfast_cluster::node::orders::Register;
-use holdfast_cluster::node::peers::Peers;
+use holdfast_cluster::node::peers::{Heard, Peers};
 use holdfast_cluster::node::sync::blocking;
 use holdfast_health::catalog::Problem;
 use holdfast_health::status::{Assessment, assess, correct_readiness};
@@ -81,7 +81,8 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
     let mount = sources.mounts.live_kind();
     let mount_fault = sources.mounts.state().mount_fault.clone();
     let reported = sources.agent.state();
-    let (agent, agent_gone) = (reported.report.clone(), reported.disconnected_unix_ms);
+    let agent = reported.shown_report(sources.local.config.timers.election_timeout());
+    let agent_gone = reported.disconnected_unix_ms;
     let accounts = reported.accounts.clone();
     drop(reported);
     let role = view.reported_role();
@@ -183,7 +184,15 @@ pub(crate) async fn current(sources: &Arc<Sources>) -> Result<(ClusterStatus, As
 /// independent of when the status is queried.
 pub(crate) async fn track(sources: Arc<Sources>) {
     let sources = &sources;
-    let status = move || async move { current(sources).await.ok() };
+    let status = move || async move {
+        // The peers' last answers say nothing about a leader that has only just been elected.
+        let view = sources.local.view();
+        let is_earlier = |heard: &Heard| heard.status.term < view.term && heard.at_ms + FRESH_MS > boottime_ms();
+        if view.leader.is_some() && sources.peers.state().peers.values().any(is_earlier) {
+            sources.peers.refresh().await;
+        }
+        current(sources).await.ok()
+    };
     sources.monitor.clone().sample(status).await;
 }
 

@@ -88,6 +88,11 @@ impl Journal {
         self.changes.subscribe()
     }
 
+    /// Returns a text that changes with each change of the journal.
+    pub(crate) fn version(&self) -> String {
+        format!("{:x}-{}", self.process, *self.changes.borrow())
+    }
+
     /// Runs `change` under the lock, and wakes the readers if it has advanced the sequence number.
     fn change(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state.lock();

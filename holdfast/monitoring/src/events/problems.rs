@@ -189,7 +189,7 @@ fn raised(observation: &Observation<'_>, problem: &Problem, severity: Severity, 
 fn cleared(observation: &Observation<'_>, raised: &[&Event]) -> Draft {
     let first = raised[0];
     let worst = raised.iter().max_by_key(|event| event.severity).unwrap_or(&first);
-    let lasted_ms = observation.now_unix_ms.saturating_sub(first.unix_ms);
+    let lasted_ms = observation.now_unix_ms.saturating_sub(first.unix_ms + CLEAR_AFTER_MS);
     let message = format!("cleared after {}: {}", words::duration(lasted_ms / 1000), worst.message);
     let ids: Vec<&str> = raised.iter().map(|event| event.id.as_str()).collect();
     let mut draft = Draft::new(kind::PROBLEM_CLEARED, worst.severity, message).about(worst.node.clone());

@@ -59,7 +59,9 @@ fn refusal(path: &str, headers: &HeaderMap, access: &Access) -> Option<Response>
             return Some((StatusCode::FORBIDDEN, text).into_response());
         }
     };
-    let challenge = [(WWW_AUTHENTICATE, "Basic realm=\"Holdfast\", charset=\"UTF-8\"")];
+    // A browser would open its login dialog for each request of the page's script.
+    let challenge = (!headers.contains_key("x-requested-with"))
+        .then_some([(WWW_AUTHENTICATE, "Basic realm=\"Holdfast\", charset=\"UTF-8\"")]);
     let is_refused = !header(AUTHORIZATION).is_some_and(|given| is_authorized(given, secrets));
     is_refused.then(|| {
         (

@@ -4,8 +4,8 @@ use std::convert::Infallible;
 
 use axum::body::Body;
 use axum::extract::{Query, State};
-use axum::http::StatusCode;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH};
+use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -20,20 +20,16 @@ use crate::events::time::parse_since;
 
 const NO_STATUS: &str = "the daemon is starting or has not produced a status for five seconds";
 
+const SCRIPT: &str = "text/javascript; charset=utf-8";
 /// Each file of the page with its path and media type.
-const PAGE: [(&str, &str, &str); 5] = [
+const PAGE: [(&str, &str, &str); 8] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/page.css", "text/css; charset=utf-8", include_str!("page/page.css")),
-    (
-        "/page.js",
-        "text/javascript; charset=utf-8",
-        include_str!("page/page.js"),
-    ),
-    (
-        "/plot.js",
-        "text/javascript; charset=utf-8",
-        include_str!("page/plot.js"),
-    ),
+    ("/text.js", SCRIPT, include_str!("page/text.js")),
+    ("/status.js", SCRIPT, include_str!("page/status.js")),
+    ("/history.js", SCRIPT, include_str!("page/history.js")),
+    ("/plot.js", SCRIPT, include_str!("page/plot.js")),
+    ("/page.js", SCRIPT, include_str!("page/page.js")),
     ("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
 ];
 
@@ -114,7 +110,17 @@ struct EventsQuery {
     limit: Option<usize>,
 }
 
-async fn events(State(site): State<Site>, Query(query): Query<EventsQuery>) -> Response {
+async fn events(State(site): State<Site>, Query(query): Query<EventsQuery>, headers: HeaderMap) -> Response {
+    // With a relative `since`, the answer also changes with time.
+    let version = query
+        .since
+        .is_none()
+        .then(|| [(ETAG, format!("\"{}\"", site.monitor.journal.version()))]);
+    if let Some([(_, tag)]) = &version
+        && headers.get(IF_NONE_MATCH).is_some_and(|known| known == tag)
+    {
+        return (StatusCode::NOT_MODIFIED, version, ()).into_response();
+    }
     let since_ms = match query.since.map(|since| parse_since(&since, unix_ms())).transpose() {
         Ok(since_ms) => since_ms.unwrap_or(0),
         Err(error) => return (StatusCode::BAD_REQUEST, format!("since: {error}\n")).into_response(),
@@ -132,9 +138,15 @@ async fn events(State(site): State<Site>, Query(query): Query<EventsQuery>) -> R
     let elements = elements.map(|(index, entry)| [if index == 0 { "\n" } else { ",\n" }, &entry.record.event].concat());
     let parts = ["[".to_owned()].into_iter().chain(elements).chain(["\n]\n".to_owned()]);
     let body = Body::from_stream(futures::stream::iter(parts.map(Ok::<_, Infallible>)));
-    ([(CONTENT_TYPE, "application/json")], body).into_response()
+    ([(CONTENT_TYPE, "application/json")], version, body).into_response()
 }
 
-async fn traffic(State(site): State<Site>) -> Response {
-    Json(site.monitor.traffic.points()).into_response()
+#[derive(Deserialize)]
+struct TrafficQuery {
+    /// Only this many of the newest points are returned.
+    limit: Option<usize>,
+}
+
+async fn traffic(State(site): State<Site>, Query(query): Query<TrafficQuery>) -> Response {
+    Json(site.monitor.traffic.points(query.limit.unwrap_or(usize::MAX))).into_response()
 }

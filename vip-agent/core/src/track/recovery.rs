@@ -110,7 +110,7 @@ impl UnitTracker {
                     self.report_crash(step.now, 1, why, step.faults);
                 }
                 self.start_due = false;
-                return self.enter(step.now, State::Stopped, "");
+                return self.enter(step.now, State::Stopped, "it has ended during maintenance");
             }
         } else if is_upgrading {
             // Restarting it would not help. It gets a new grace period when the upgrade has ended.

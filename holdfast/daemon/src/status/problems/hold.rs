@@ -1,12 +1,9 @@
 //! The problems of an active node whose role is suspended: why it waits, and for how long.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use holdfast_health::catalog::Kind;
 use holdfast_health::status::words;
 use holdfast_proto::control::NodeStatus;
 use holdfast_replicator::node::view::View;
-use holdfast_system::clock::unix_ms;
 
 use super::Problems;
 
@@ -14,8 +11,7 @@ impl Problems<'_> {
     pub(super) fn suspension(&mut self, until_ms: u64) {
         let left_ms = until_ms.saturating_sub(self.now_ms);
         let left = format!("{} s", left_ms.div_ceil(1000));
-        let until = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms() + left_ms));
-        let end = format!("{until} ({left} from now)");
+        let end = format!("{left} from now");
         if self.view.stalled {
             let (what, advice) = match awaited_catch_up(self.view) {
                 Some(id) => {
@@ -62,14 +58,14 @@ fn awaited_catch_up(view: &View) -> Option<u64> {
 fn catch_up(name: &str, theirs: Option<&NodeStatus>, hold_left_ms: u64, end: &str) -> String {
     let held = format!("writes are held until {name} has caught up");
     let Some(theirs) = theirs.filter(|status| status.lag_left_ms > 0 && status.lag_still_ms == 0) else {
-        return format!("{held}; it is not known yet whether that will be before the hold ends at {end}");
+        return format!("{held}; it is not known yet whether that will be before the hold ends {end}");
     };
     let verdict = match theirs.lag_left_ms <= hold_left_ms {
         true => "so it will finish",
         false => "so it will NOT finish",
     };
     format!(
-        "{held}; it lacks {} and needs about {}, {verdict} before the hold ends at {end}",
+        "{held}; it lacks {} and needs about {}, {verdict} before the hold ends {end}",
         words::bytes(theirs.lag_bytes),
         words::duration(theirs.lag_left_ms.div_ceil(1000))
     )
@@ -109,11 +105,11 @@ mod tests {
                 lag_left_ms,
                 ..NodeStatus::default()
             };
-            catch_up("n3", Some(&theirs), 60_000, "noon")
+            catch_up("n3", Some(&theirs), 60_000, "60 s from now")
         };
         assert!(
             message(50_000)
-                .ends_with("lacks 30.0 MiB and needs about 50 s, so it will finish before the hold ends at noon")
+                .ends_with("lacks 30.0 MiB and needs about 50 s, so it will finish before the hold ends 60 s from now")
         );
         assert!(message(70_000).contains("will NOT finish"));
         assert!(message(0).contains("not known yet"));

@@ -58,3 +58,18 @@ function plot({ points, keys, format, base, width, marks, label }) {
     ...lines.reverse(),
   );
 }
+
+function showPlots(points, marks) {
+  const draw = (id, series, format, base) => {
+    const latest = (key) => points.at(-1)?.[key];
+    const missing = latest("written_bytes_per_s") == null ? "unknown" : "–";
+    const entry = ([key, name], index) =>
+      element("span", `series-${index}`, `${name} ${latest(key) == null ? missing : format(latest(key))}`);
+    const legend = element("div", "legend", ...Object.entries(series).map(entry));
+    const [keys, width] = [Object.keys(series), Math.max(200, byId(id).clientWidth)];
+    show(id, plot({ points, keys, format, base, width, marks, label: legend.textContent }), legend);
+  };
+  draw("plot-write", { write_p50_us: "median", write_p99_us: "99th percentile" }, micros, 1000);
+  draw("plot-fsync", { fsync_p50_us: "median", fsync_p99_us: "99th percentile" }, micros, 1000);
+  draw("plot-throughput", { written_bytes_per_s: "written", read_bytes_per_s: "read" }, (rate) => `${bytes(rate)}/s`, 1024);
+}

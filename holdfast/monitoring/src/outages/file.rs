@@ -1,0 +1,46 @@
+//! The empty file `last-served` in the store's directory. Its modification time is when the PBX has last served.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use holdfast_cluster::node::cadence::next_turn;
+use holdfast_system::clock::boottime_ms;
+
+use super::Tracker;
+use crate::monitor::Monitor;
+
+const NAME: &str = "last-served";
+const EVERY: Duration = Duration::from_secs(2);
+
+pub(crate) fn load(store: &Path) -> Tracker {
+    let mut tracker = Tracker::default();
+    let modified = store.join(NAME).metadata().and_then(|file| file.modified());
+    if let Some(age) = modified.ok().and_then(|time| time.elapsed().ok()) {
+        tracker.hear(age.as_millis() as u64, boottime_ms());
+    }
+    tracker
+}
+
+/// Keeps the file up to date. It is not synced, so that an idle node flushes nothing.
+pub(crate) async fn persist(monitor: &Monitor, store: PathBuf) {
+    loop {
+        next_turn(EVERY).await;
+        let unserved_ms = monitor.service.lock().unserved_ms(boottime_ms());
+        if unserved_ms == u64::MAX {
+            continue;
+        }
+        let (served, store) = (SystemTime::now() - Duration::from_millis(unserved_ms), store.clone());
+        // The daemon refuses to create a store in a directory that has other files. An error needs no report, because
+        // the peers have the time too, and a failing disk has a problem of its own.
+        let write = move || {
+            store.join("identity").metadata()?;
+            File::options()
+                .create(true)
+                .append(true)
+                .open(store.join(NAME))?
+                .set_modified(served)
+        };
+        let _ = tokio::task::spawn_blocking(write).await;
+    }
+}
