@@ -45,7 +45,7 @@ pub fn start(config: &Config) -> anyhow::Result<Arc<Monitor>> {
             .collect();
         tokio::join!(
             restarting(|| events::file::persist(monitor.journal.clone(), store.clone(), monitor.stored.clone())),
-            restarting(|| outages::file::persist(monitor, store.clone())),
+            restarting(|| outages::file::persist(&monitor.service, store.clone())),
             restarting(|| recorder::run(monitor)),
             futures::future::join_all(alerts),
         );

@@ -62,7 +62,12 @@ pub(super) async fn run(monitor: &Monitor) {
             drafts.extend(incidents::recovery(&alarms, unix_ms(), is_ready));
         }
         let cluster = Cluster::of(&snapshot.status);
-        drafts.extend(outages::observe(monitor, &cluster, snapshot.at_ms));
+        drafts.extend(outages::observe(
+            &monitor.service,
+            &monitor.journal,
+            &cluster,
+            snapshot.at_ms,
+        ));
         for draft in drafts {
             monitor.record(draft);
         }

@@ -1,6 +1,7 @@
 //! The web page in a real browser. With `SCREENSHOTS=DIRECTORY`, the test keeps a picture of each state.
 
 use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
 
 use holdfast_tests::clock::{pause, unix_ms};
 use holdfast_tests::lab::{LabOptions, Node};
@@ -246,7 +247,8 @@ fn an_outage_of_two_or_three_nodes_is_listed_with_its_length() {
         let others = lab.others(active.name());
         wait_until("the stored time of service", || {
             let stored = |node: &Node| node.files().store().join("last-served").metadata()?.modified();
-            let is_recent = |node| stored(node).is_ok_and(|time| time.elapsed().is_ok_and(|age| age < seconds(3)));
+            let is_recent =
+                |node| stored(node).is_ok_and(|time| time + seconds(3) > UNIX_EPOCH + Duration::from_millis(unix_ms()));
             lab.nodes().iter().all(is_recent)
         });
         let victims = &[others[0], &active, others[1]][..count];

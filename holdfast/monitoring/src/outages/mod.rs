@@ -14,9 +14,10 @@ use holdfast_health::status::serving::{self, Outage};
 use holdfast_health::status::view::Cluster;
 use holdfast_health::status::words;
 use holdfast_system::clock::{boottime_ms, unix_ms};
+use parking_lot::Mutex;
 
+use crate::events::journal::Journal;
 use crate::events::{Draft, Event, kind};
-use crate::monitor::Monitor;
 
 /// An outage is recorded this long after its end. By then the peers have said when they last knew of service, and a
 /// failover's event has all its phases.
@@ -83,7 +84,7 @@ impl Tracker {
 }
 
 /// Follows the status that was taken at `at_ms`, and returns the event of an outage that this node has ended.
-pub(crate) fn observe(monitor: &Monitor, cluster: &Cluster<'_>, at_ms: u64) -> Option<Draft> {
+pub(crate) fn observe(tracker: &Mutex<Tracker>, journal: &Journal, cluster: &Cluster<'_>, at_ms: u64) -> Option<Draft> {
     let mut reasons = serving::outages(cluster, cluster.asked()?);
     // Some phones are served in both cases.
     reasons.retain(|reason| !matches!(reason, Outage::Unconfirmed | Outage::OwnNetworkOnly));
@@ -93,14 +94,14 @@ pub(crate) fn observe(monitor: &Monitor, cluster: &Cluster<'_>, at_ms: u64) -> O
     }
     let is_procedure_down = (cluster.procedures()).any(|(_, progress)| progress.down_since_unix_ms > 0);
     let settle_ms = if is_procedure_down { PROCEDURE_MS } else { SETTLE_MS };
-    let (end_ms, length_ms) = monitor.service.lock().step(at_ms, reasons.is_empty(), settle_ms)?;
+    let (end_ms, length_ms) = tracker.lock().step(at_ms, reasons.is_empty(), settle_ms)?;
     let end = unix_ms().saturating_sub(boottime_ms().saturating_sub(end_ms));
     let outage = end.saturating_sub(length_ms)..end;
     let kinds = [kind::FAILOVER, kind::SWITCHOVER, kind::OUTAGE];
-    let others = (monitor.journal).select(|entry| entry.unix_ms > outage.start && kinds.contains(&entry.kind.as_str()));
+    let others = journal.select(|entry| entry.unix_ms > outage.start && kinds.contains(&entry.kind.as_str()));
     (!others.iter().any(|entry| accounts_for(&entry.event(), &outage))).then(|| {
         let length = words::duration(length_ms.div_ceil(1000));
-        let message = format!("there was no service for {length}; {} serves now", monitor.node);
+        let message = format!("there was no service for {length}; {} serves now", cluster.status.asked);
         (Draft::new(kind::OUTAGE, Severity::Info, message).at(end)).with("duration_ms", length_ms)
     })
 }
