@@ -10,6 +10,8 @@ use holdfast_tests::process::run_ok;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::Stdio;
 
 fn holdfast(node: &Node, arguments: &str) -> anyhow::Result<String> {
     run_ok(node.command("holdfast")?.args(arguments.split(' ')), PATIENCE)
@@ -209,8 +211,15 @@ fn a_terminal_gets_the_short_status_and_a_moment_to_cancel_an_interruption() {
 
     const WARNING: &str = "This interrupts 2 calls in progress.";
     for command in ["pbx stop", "switchover", "drill --yes"] {
-        let said = at_terminal(&format!("timeout --foreground --signal=INT 3 holdfast {command}"));
-        assert!(said.contains(WARNING) && pbx.alive(), "{command}: {said}");
+        let mut script = first.command("script").unwrap();
+        script.args(["--quiet", "--command", &format!("holdfast {command}"), "/dev/null"]);
+        let mut terminal = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(terminal.stdout.take().unwrap()).lines();
+        assert!(lines.any(|line| line.unwrap().contains(WARNING)), "{command}");
+        // This is Ctrl-C.
+        terminal.stdin.as_mut().unwrap().write_all(b"\x03").unwrap();
+        terminal.wait().unwrap();
+        assert!(pbx.alive(), "{command}");
     }
     let standby = lab.others(first.name())[0].name();
     for harmless in [
