@@ -30,8 +30,9 @@ may_match() {
 
 scripts/rocksdb.sh
 if [[ -z $pattern ]]; then
-    # This includes the programs that the cluster tests start.
     build --workspace | sort >"$list"
+    # The cluster tests start or package these. `cargo test` has built only those whose package has integration tests.
+    cargo build "${options[@]}" --workspace --bins
     exit
 fi
 
