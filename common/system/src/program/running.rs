@@ -8,7 +8,7 @@ use std::process::{Child, ExitStatus, Stdio};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{self, Pid, PidfdFlags, Signal};
@@ -25,9 +25,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const CLEAN_UP_WITHIN: Duration = Duration::from_secs(5);
 /// A killed program that has not ended by then waits for a disk, and is reaped later.
 const KILLED_WITHIN: Duration = Duration::from_millis(200);
+/// `kill_all` waits this long for a program that is being started, because a hung disk can block that.
+const STARTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// The programs that run, and whether `kill_all` has been called.
 static ALL: Mutex<(Vec<Weak<Mutex<Shared>>>, bool)> = Mutex::new((Vec::new(), false));
+/// Held for reading from before a program's start until it is in `ALL`.
+static STARTING: RwLock<()> = RwLock::new(());
 static UNREAPED: Mutex<Vec<Child>> = Mutex::new(Vec::new());
 
 /// A suspended machine does not use up a program's time.
@@ -100,8 +104,9 @@ fn reap() {
 
 /// Ends the programs that this process runs, and lets it start no others. Call this just before the process exits.
 pub fn kill_all() {
-    let mut all = ALL.lock();
-    all.1 = true;
+    ALL.lock().1 = true;
+    drop(STARTING.try_write_for(STARTED_WITHIN));
+    let all = ALL.lock();
     all.0
         .iter()
         .filter_map(Weak::upgrade)
@@ -199,12 +204,19 @@ pub(super) type EachLine<'a> = Option<&'a mut dyn FnMut(&[u8])>;
 pub(super) fn run(program: &mut Program, handle: &Handle, each_line: EachLine<'_>) -> Result<Ended> {
     reap();
     let (mut output, mut errors, began) = (Stream::default(), Stream::default(), now());
-    let started = start(program, &mut output, &mut errors).and_then(|mut child| {
-        match process::pidfd_open(Pid::from_child(&child), PidfdFlags::empty()) {
-            Ok(exit) => Ok((child, exit)),
-            Err(error) => child.kill().and_then(|()| child.wait()).and(Err(error.into())),
-        }
-    });
+    let starting = STARTING.read();
+    let is_exiting = ALL.lock().1;
+    let started = match is_exiting {
+        true => Err(ErrorKind::Interrupted.into()),
+        false => start(program, &mut output, &mut errors),
+    };
+    let started =
+        started.and_then(
+            |mut child| match process::pidfd_open(Pid::from_child(&child), PidfdFlags::empty()) {
+                Ok(exit) => Ok((child, exit)),
+                Err(error) => child.kill().and_then(|()| child.wait()).and(Err(error.into())),
+            },
+        );
     let name = program.name.clone();
     let (child, exit) = match started {
         Ok(started) => started,
@@ -227,6 +239,7 @@ pub(super) fn run(program: &mut Program, handle: &Handle, each_line: EachLine<'_
     if is_cancelled {
         handle.cancel();
     }
+    drop(starting);
     let status = watch.wait(&mut output, &mut errors, each_line);
     Ok(Ended {
         status: status.inspect_err(|_| handle.stop(&exit))?,
