@@ -4,6 +4,7 @@
 //! therefore does not die of SIGPIPE when this agent exits, and the next agent continues to read.
 
 use std::fs::{self, OpenOptions};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,7 +12,6 @@ use holdfast_config::redact::scrub_patterns;
 use holdfast_system::escape::escape;
 use parking_lot::Mutex;
 use rustix::fs::{Mode, mkfifoat};
-use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::process::Command;
 use tokio::task::JoinHandle;
@@ -21,18 +21,25 @@ use crate::error::{Error, Result};
 
 /// Longer lines are cut into pieces: memory stays bounded whatever a unit writes.
 const LINE_MAX: usize = 4096;
+/// The kernel's default capacity of a pipe.
+const PIPE_BYTES: usize = 64 << 10;
 
 pub(super) struct Output {
     pipe: PathBuf,
-    /// The last line that was not blank.
-    last: Arc<Mutex<String>>,
-    reader: Option<JoinHandle<()>>,
+    reader: Option<(Arc<Reader>, JoinHandle<()>)>,
+}
+
+struct Reader {
+    unit: String,
+    receiver: pipe::Receiver,
+    /// The unfinished line, and the last line that was not blank.
+    lines: Mutex<(Vec<u8>, String)>,
 }
 
 impl Drop for Output {
     fn drop(&mut self) {
-        if let Some(reader) = &self.reader {
-            reader.abort();
+        if let Some((_, task)) = &self.reader {
+            task.abort();
         }
     }
 }
@@ -42,12 +49,16 @@ impl Output {
     pub(super) fn of_unit(run: &Path, unit: &str) -> Self {
         let mut output = Self {
             pipe: run.join(format!("{unit}.out")),
-            last: Arc::default(),
             reader: None,
         };
         match output.open(run) {
             Ok(receiver) => {
-                output.reader = Some(tokio::spawn(read_lines(unit.to_owned(), receiver, output.last.clone())));
+                let reader = Arc::new(Reader {
+                    unit: unit.to_owned(),
+                    receiver,
+                    lines: Mutex::default(),
+                });
+                output.reader = Some((reader.clone(), tokio::spawn(reader.follow())));
             }
             Err(error) => warn!(unit, "the unit's output is not logged: {}", error.sentence()),
         }
@@ -83,31 +94,57 @@ impl Output {
 
     /// Returns the last line for status, without what has the form of a secret.
     pub(super) fn last_line(&self) -> Option<String> {
-        let last = self.last.lock();
-        (!last.is_empty()).then(|| scrub_patterns(&last))
+        let (reader, _) = self.reader.as_ref()?;
+        // A command's exit can be noticed before its last output.
+        let _ = (0..PIPE_BYTES / LINE_MAX).try_for_each(|_| reader.read());
+        let (_, last) = &*reader.lines.lock();
+        (!last.is_empty()).then(|| scrub_patterns(last))
     }
 }
 
-async fn read_lines(unit: String, mut receiver: pipe::Receiver, last: Arc<Mutex<String>>) {
-    let mut line = Vec::new();
-    let mut buffer = [0; 1024];
-    while let Ok(length) = receiver.read(&mut buffer).await {
+impl Reader {
+    async fn follow(self: Arc<Self>) {
+        while self.receiver.readable().await.is_ok() {
+            let read = self.receiver.try_io(|| self.read());
+            if read.is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) {
+                return;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Reads once without waiting, and logs each line that is then complete.
+    fn read(&self) -> io::Result<()> {
+        let (line, last) = &mut *self.lines.lock();
+        let mut buffer = [0; LINE_MAX];
+        let length = rustix::io::read(&self.receiver, &mut buffer)?;
         for byte in &buffer[..length] {
             if *byte != b'\n' {
                 line.push(*byte);
             }
             if *byte == b'\n' || line.len() == LINE_MAX {
-                log_line(&unit, &escape(line.trim_ascii_end()), &last);
+                let text = escape(line.trim_ascii_end());
+                if !text.trim().is_empty() {
+                    info!(unit = self.unit.as_str(), "{text}");
+                    *last = text;
+                }
                 line.clear();
             }
         }
+        Ok(())
     }
 }
 
-fn log_line(unit: &str, line: &str, last: &Mutex<String>) {
-    if line.trim().is_empty() {
-        return;
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the pipe is in a temporary directory")]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_last_line_is_known_before_the_reading_task_has_run() {
+        let run = tempfile::tempdir().unwrap();
+        let output = Output::of_unit(run.path(), "pbx");
+        fs::write(&output.pipe, "starting\n".repeat(2000) + "no database\n\n").unwrap();
+        assert_eq!(output.last_line().as_deref(), Some("no database"));
     }
-    info!(unit, "{line}");
-    line.clone_into(&mut last.lock());
 }
