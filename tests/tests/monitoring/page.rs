@@ -248,7 +248,7 @@ fn an_outage_of_two_or_three_nodes_is_listed_with_its_length() {
         wait_until("the stored time of service", || {
             let stored = |node: &Node| node.files().store().join("last-served").metadata()?.modified();
             let is_recent =
-                |node| stored(node).is_ok_and(|time| time + seconds(5) > UNIX_EPOCH + Duration::from_millis(unix_ms()));
+                |node| stored(node).is_ok_and(|time| time + seconds(3) > UNIX_EPOCH + Duration::from_millis(unix_ms()));
             lab.nodes().iter().all(is_recent)
         });
         let victims = &[others[0], &active, others[1]][..count];
@@ -265,7 +265,7 @@ fn an_outage_of_two_or_three_nodes_is_listed_with_its_length() {
                 .or(length_ms.map(|ms| end_ms - ms));
             ["outage", "failover"].contains(&event["kind"].as_str().unwrap())
                 && end_ms > restarted_ms
-                && from_ms.is_some_and(|from_ms| from_ms.abs_diff(began_ms) < 9000)
+                && from_ms.is_some_and(|from_ms| from_ms.abs_diff(began_ms) < 7000)
         };
         wait_until("the outage", || history(&active).unwrap().iter().any(is_listed));
         known = history(&active).unwrap();

@@ -104,13 +104,15 @@ fn reap() {
 
 /// Ends the programs that this process runs, and lets it start no others. Call this just before the process exits.
 pub fn kill_all() {
-    ALL.lock().1 = true;
-    drop(STARTING.try_write_for(STARTED_WITHIN));
-    let all = ALL.lock();
+    let mut all = ALL.lock();
+    all.1 = true;
     all.0
         .iter()
         .filter_map(Weak::upgrade)
         .for_each(|it| Handle(it).cancel());
+    drop(all);
+    // A thread that is starting a program kills it itself.
+    drop(STARTING.try_write_for(STARTED_WITHIN));
 }
 
 /// Returns true while this process waits for a program, which has its own limit.
