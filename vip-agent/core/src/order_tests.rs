@@ -1,6 +1,6 @@
 //! The operator's orders: stop, start, restart, maintenance and clear.
 
-use super::world::{World, at};
+use super::world::{World, at, unit};
 use super::*;
 
 fn run(world: &mut World, millis: u64) {
@@ -88,6 +88,27 @@ fn a_restart_of_one_unit_is_complete_only_when_the_unit_has_stopped() {
         assert_eq!(next.verbs(), expected);
         world = next;
     }
+}
+
+#[test]
+fn clear_does_not_delay_the_restart_of_a_unit_that_hangs_afterwards() {
+    let time_to_restart = |clear_revision| {
+        let pbx = Unit {
+            health_grace: Duration::from_secs(10),
+            ..unit("pbx")
+        };
+        let mut world = World::of(vec![pbx]).activated();
+        run(&mut world, 60_000);
+        world.orders.clear_revision = clear_revision;
+        run(&mut world, 2000);
+        world.sick[0] = true;
+        (1..100).find(|_| {
+            run(&mut world, 500);
+            !world.verbs().is_empty()
+        })
+    };
+    assert!(time_to_restart(0).is_some());
+    assert_eq!(time_to_restart(2), time_to_restart(0));
 }
 
 #[test]

@@ -418,10 +418,14 @@ impl UnitTracker {
         true
     }
 
-    /// Gives the unit its full restart budget and a new grace period. A failed unit is retried at once.
+    /// Gives the unit its full restart budget. A failed unit is retried at once. Only a unit with a fault gets a new
+    /// grace period, which would delay the recovery of any other from its next hang.
     pub(crate) fn forget_failures(&mut self, now: Now) {
+        if !self.is_healthy() || self.is_suspect() || self.services.is_any_failing() {
+            self.restart_grace(now.boot);
+        }
+        self.services.restart_start_timeouts(now.boot);
         self.reset_budget();
-        self.restart_grace(now.boot);
         if self.state == State::Failed {
             self.episode.again_at = None;
         }
