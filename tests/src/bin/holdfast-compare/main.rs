@@ -168,6 +168,8 @@ fn run(options: &Options) -> Result<()> {
     } else {
         0
     };
+    // The two rivals have the same DRBD and file system, and so the same speed.
+    contenders.retain(|contender| *contender != Contender::Vendor);
     for round in 0..rounds {
         for &contender in &contenders {
             if results.speeds(contender).len() <= round {
