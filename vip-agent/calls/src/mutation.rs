@@ -5,6 +5,8 @@
 pub(crate) enum Mutation {
     /// Two callers who are parked in the same bridge count as a call.
     AnyBridgeIsACall,
+    /// A restored channel may get a port to which the party of another call still sends.
+    PortsAreForgotten,
     /// The ledger stays valid although the program stops before Asterisk.
     UnwatchedIsTrusted,
     /// An INVITE of an attempt that has ended leaves the server.

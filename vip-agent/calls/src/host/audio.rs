@@ -17,11 +17,28 @@ use crate::keeper::Recording;
 /// A phone sends a packet of audio every 20 to 60 ms.
 const LISTEN_FOR: Duration = Duration::from_millis(70);
 
-/// Occupies the free ports at which RTP arrives. A party that nobody can tell of its call's end, such as one on TCP, goes
-/// on sending. A restored channel with that port would take it for its own party behind NAT, and answer it.
+/// Returns the ports for RTP of the user who has this port for SIP. They are even, and not privileged.
+pub(super) fn ports_beside(sip_port: u16) -> BTreeSet<u16> {
+    // A server may lack IPv6.
+    let tables = [procfs::net::udp(), procfs::net::udp6()];
+    let sockets = || {
+        tables
+            .iter()
+            .flatten()
+            .flatten()
+            .map(|it| (it.local_address.port(), it.uid))
+    };
+    let owner = sockets().find(|(port, _)| *port == sip_port).map(|(_, uid)| uid);
+    let own = sockets().filter(|(port, uid)| Some(*uid) == owner && *port >= 1024 && port.is_multiple_of(2));
+    own.map(|(port, _)| port).collect()
+}
+
+/// Occupies these ports, and those at which RTP arrives, unless they are in use. A party that nobody can tell of its
+/// call's end, such as one on TCP, goes on sending, perhaps after a pause. A restored channel with that port would take
+/// it for its own party behind NAT, and answer it.
 ///
 /// `any` is the unspecified address of one family.
-pub(super) fn occupy_ports(any: IpAddr) -> io::Result<Vec<UdpSocket>> {
+pub(super) fn occupy_ports(any: IpAddr, mut ports: BTreeSet<u16>) -> io::Result<Vec<UdpSocket>> {
     let mut copies = Socket::new(
         Domain::for_address(SocketAddr::new(any, 0)),
         Type::RAW,
@@ -29,7 +46,6 @@ pub(super) fn occupy_ports(any: IpAddr) -> io::Result<Vec<UdpSocket>> {
     )?;
     rustix::net::sockopt::set_socket_recv_buffer_size_force(&copies, 16 << 20)?;
     copies.set_read_timeout(Some(LISTEN_FOR / 10))?;
-    let mut ports = BTreeSet::new();
     let mut packet = [0; 80];
     let watch = Stopwatch::start();
     while watch.elapsed() < LISTEN_FOR {
@@ -71,12 +87,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_port_of_the_previous_asterisk_is_occupied_although_nothing_arrives() {
+        let mut sockets = std::iter::repeat_with(|| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
+        let port = |socket: &UdpSocket| socket.local_addr().unwrap().port();
+        let sip = sockets.next().unwrap();
+        let audio = sockets.find(|socket| port(socket) % 2 == 0).unwrap();
+        let wanted = port(&audio);
+        assert!(ports_beside(port(&sip)).contains(&wanted));
+        drop(audio);
+        let occupied = occupy_ports(Ipv4Addr::UNSPECIFIED.into(), [wanted].into()).unwrap();
+        assert!(occupied.iter().any(|socket| port(socket) == wanted));
+    }
+
+    #[test]
     fn a_free_port_at_which_rtp_arrives_is_occupied() {
         let free = || UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();
         let [audio, sip] = [free(), free()];
         let occupied = std::thread::scope(|scope| {
             // A busy machine may not run the sender during one attempt.
-            let attempts = (0..500).map(|_| occupy_ports(Ipv4Addr::UNSPECIFIED.into()).unwrap());
+            let attempts = (0..500).map(|_| occupy_ports(Ipv4Addr::UNSPECIFIED.into(), BTreeSet::new()).unwrap());
             let mut ports =
                 attempts.map(|sockets| Vec::from_iter(sockets.iter().map(|it| it.local_addr().unwrap().port())));
             let listener = scope.spawn(move || ports.find(|ports| ports.contains(&audio.port())));

@@ -12,23 +12,25 @@ use holdfast_proto::snapshot::record_request::Fact;
 use holdfast_proto::snapshot::{RecordRequest, RestoredCalls};
 use holdfast_system::clock::{boottime_ms, unix_ms};
 use holdfast_system::safe_path::{RootedPath, unless_missing};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::audio;
 use super::ledger_file::LedgerFile;
 use super::manager_link::{self, News};
 use super::netfilter::{self, Netfilter};
 use super::rules::Rules;
+use super::{audio, manager_user};
 use crate::keeper::{Effects, Input, Keeper, Ledger, Report};
 use crate::wire::ami::Message;
 
 const TICK: Duration = Duration::from_millis(100);
 const IDLE_TICK: Duration = Duration::from_secs(1);
 const CHECK_RULES_EVERY_MS: u64 = 5000;
+const LIST_PORTS_EVERY_MS: u64 = 1000;
 /// vip-agent stops this unit and Asterisk at the same time, and the ledger is valid only if Asterisk ends first.
 const OUTLAST_ASTERISK_MS: u64 = 5000;
 
@@ -69,6 +71,9 @@ struct Driver {
     netfilter: Netfilter,
     rules: Vec<Rules>,
     rules_checked_ms: u64,
+    ports_listed_ms: u64,
+    /// The program is stopping for good.
+    is_retired: bool,
     /// The unspecified address of each family that has a VIP.
     families: BTreeSet<IpAddr>,
     reserved: Vec<UdpSocket>,
@@ -79,6 +84,15 @@ struct Driver {
 }
 
 pub async fn run(options: Options, settings: &Path, daemon: &Path) -> Result<()> {
+    // It occupies two sockets for each old call.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    )?;
     let mut terminate = signal(SignalKind::terminate())?;
     // Only one process can open this, so it also guards the ledger and the socket.
     let netfilter = Netfilter::open().context("opening NFLOG and NFQUEUE")?;
@@ -102,8 +116,10 @@ pub async fn run(options: Options, settings: &Path, daemon: &Path) -> Result<()>
         keeper: Keeper::new(ledger, &options.node, rand::random(), unix_ms()),
         file,
         netfilter,
-        rules: families.iter().map(|any| Rules::new(any.is_ipv6())).collect(),
+        rules: families.iter().flat_map(|any| Rules::all(any.is_ipv6())).collect(),
         rules_checked_ms: 0,
+        ports_listed_ms: 0,
+        is_retired: false,
         families,
         reserved: Vec::new(),
         actions: None,
@@ -132,7 +148,11 @@ pub async fn run(options: Options, settings: &Path, daemon: &Path) -> Result<()>
                 // The prober may have given up.
                 let _ = stream.into_std()?.write_all(problem.map_or("", String::as_str).as_bytes());
             }
-            _ = terminate.recv() => stop_at_ms = Some(boottime_ms() + OUTLAST_ASTERISK_MS),
+            _ = terminate.recv() => {
+                stop_at_ms = Some(boottime_ms() + OUTLAST_ASTERISK_MS);
+                driver.is_retired = manager_user::is_removed(settings);
+                inputs.extend(driver.is_retired.then_some(Input::Retired));
+            }
             () = sleep(if driver.keeper.has_calls() { TICK } else { IDLE_TICK }) => {}
         }
         for item in received {
@@ -165,15 +185,21 @@ impl Driver {
         }
     }
 
-    fn step(&mut self, inputs: Vec<Input>) -> Result<()> {
+    fn step(&mut self, mut inputs: Vec<Input>) -> Result<()> {
+        if boottime_ms() >= self.ports_listed_ms + LIST_PORTS_EVERY_MS
+            && let Some(port) = self.keeper.sip_port()
+        {
+            self.ports_listed_ms = boottime_ms();
+            inputs.push(Input::Ports(audio::ports_beside(port)));
+        }
         let Effects {
             store,
             diverts_more,
-            reserves_ports,
+            reserved_ports,
             padded,
             verdicts,
             datagrams,
-            actions,
+            mut actions,
             report,
         } = self.keeper.step(unix_ms(), inputs);
         if let Some(change) = store {
@@ -200,9 +226,16 @@ impl Driver {
             );
             self.rules_checked_ms = boottime_ms();
         }
-        for any in self.families.iter().filter(|_| reserves_ports) {
-            let sockets = audio::occupy_ports(*any).context("looking for the audio of old calls")?;
-            self.reserved.extend(sockets);
+        if self.problems.rules.is_some() {
+            // The INVITE would leave unchanged. The attempt runs out of time instead.
+            actions.retain(|action| action.get("Action") != "Originate");
+        }
+        if let Some(ports) = reserved_ports {
+            for any in &self.families {
+                let sockets = audio::occupy_ports(*any, ports.clone());
+                self.reserved
+                    .extend(sockets.context("looking for the audio of old calls")?);
+            }
         }
         for (call_id, recording) in padded {
             if let Err(error) = audio::pad(&recording, &self.mount) {
@@ -234,6 +267,10 @@ impl Driver {
     fn stop(mut self) -> Result<()> {
         if self.actions.is_some() {
             self.step(vec![Input::Unwatched])?;
+            // The packets of restored calls must wait for the next process. Asterisk would refuse them.
+            if !self.is_retired && !self.keeper.diverted().is_empty() {
+                return Ok(());
+            }
         }
         self.rules
             .iter()

@@ -97,6 +97,11 @@ pub(super) fn address(settings: &Path) -> Result<SocketAddr> {
         .into())
 }
 
+/// Returns true if the user has been removed.
+pub(super) fn is_removed(settings: &Path) -> bool {
+    (open(settings).and_then(|directory| read(&directory.join(OWN)))).is_ok_and(|text| text.is_empty())
+}
+
 /// Adds the user unless it exists, and returns its password.
 pub(super) fn ensure(settings: &Path, address: SocketAddr) -> Result<String> {
     let directory = open(settings)?;

@@ -162,7 +162,9 @@ impl Netfilter {
             match ready.try_io(|socket| socket.get_ref().read(&mut self.buffer)) {
                 Ok(Ok(length)) => inputs.extend(parse(&self.buffer[..length])),
                 // A lost BYE shows in Asterisk's events, and the numbers of requests continue after a gap.
-                Ok(Err(error)) if error.raw_os_error() == Some(libc::ENOBUFS) => {}
+                Ok(Err(error)) if error.raw_os_error() == Some(libc::ENOBUFS) => {
+                    tracing::warn!("too many packets have arrived; a call that was just answered will not be kept");
+                }
                 Ok(Err(error)) => return Err(error),
                 Err(_would_block) => break,
             }

@@ -1,5 +1,6 @@
 //! The packet rules. They are in iptables' table `security`, which comes after a firewall's own rules and which
 //! firewalls leave alone. The loopback interface is exempt, because the rewritten packets reach Asterisk through it.
+//! One rule is in the table `raw`, which comes first, because a firewall may refuse packets to the marker's port.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,13 +9,15 @@ use anyhow::{Context as _, Result};
 use holdfast_system::{Limit, Program};
 
 use super::netfilter::NUMBER;
-use crate::keeper::MARK;
+use crate::keeper::{DISCARD_PORT, MARK};
 
 const INWARD: &str = "HOLDFAST-CALLS-IN";
 const TRANSFERS: &str = "HOLDFAST-CALLS-REFER";
 const OUTWARD: &str = "HOLDFAST-CALLS-OUT";
 /// This is for packets that may have no space before their Call-ID.
 const COMPACT: &str = "HOLDFAST-CALLS-COMPACT";
+/// A longer wait for the lock of iptables-legacy would fail the program's probe.
+const WAIT: &str = "--wait=1";
 const CHAINS: [&str; 4] = [INWARD, COMPACT, TRANSFERS, OUTWARD];
 /// The kernel takes no longer pattern.
 const PATTERN_BYTES_MAX: usize = 127;
@@ -40,28 +43,41 @@ fn containing(text: &str) -> String {
     format!("-m string --algo kmp --hex-string |{hex}|")
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Table {
+    Raw,
+    Security,
+}
+
 /// Returns the rules that lead to the chains, each with the name of its chain.
-fn jumps(is_ipv6: bool) -> [(&'static str, String); 2] {
+fn jumps(table: Table, is_ipv6: bool) -> Vec<(&'static str, String)> {
+    if table == Table::Raw {
+        return vec![(
+            OUTWARD,
+            format!("OUTPUT ! -o lo -p udp --dport {DISCARD_PORT} -j {OUTWARD}"),
+        )];
+    }
     let mut sip = format!("-p udp {} --icase", containing("SIP/2.0/UDP"));
     if is_ipv6 {
         // This matches each packet. Without connection tracking, the rules would see the fragments of a long message.
         sip += " -m conntrack --ctstate NEW,ESTABLISHED,RELATED,UNTRACKED,INVALID";
     }
-    [
+    vec![
         (INWARD, format!("INPUT ! -i lo {sip} -j {INWARD}")),
         (OUTWARD, format!("OUTPUT ! -o lo {sip} -j {OUTWARD}")),
     ]
 }
 
-fn chains(call_ids: &BTreeSet<String>) -> String {
+fn chains(table: Table, call_ids: &BTreeSet<String>) -> String {
     let queue = format!("-j NFQUEUE --queue-num {NUMBER}");
     let copy = format!("-j NFLOG --nflog-group {NUMBER}");
+    let marked = format!("-A {OUTWARD} {} {queue}\n", containing(&format!("sip:{MARK}")));
+    if table == Table::Raw {
+        return format!(":{OUTWARD} - [0:0]\n{marked}");
+    }
     let mut text = CHAINS.map(|chain| format!(":{chain} - [0:0]\n")).concat();
     // Without a bypass, the packets of a restored call are dropped while the program restarts, and are then repeated.
-    text += &format!(
-        "-A {OUTWARD} {} {queue}\n-A {OUTWARD} {copy}\n",
-        containing(&format!("sip:{MARK}"))
-    );
+    text += &format!("{marked}-A {OUTWARD} {copy}\n");
     for call_id in call_ids {
         // The character before it keeps a Call-ID from matching a longer one.
         for (chain, before) in [(INWARD, ' '), (COMPACT, ':')] {
@@ -72,7 +88,7 @@ fn chains(call_ids: &BTreeSet<String>) -> String {
             containing(&in_transfer(call_id))
         );
     }
-    let unspaced = containing("Call-ID: ").replace("--hex-string", "! --hex-string");
+    let unspaced = containing("\nCall-ID: ").replace("--hex-string", "! --hex-string");
     text += &format!("-A {INWARD} {unspaced} --icase -j {COMPACT}\n");
     text + &format!(
         "-A {INWARD} {} --icase -j {TRANSFERS}\n-A {INWARD} {copy}\n",
@@ -92,8 +108,9 @@ fn in_transfer(call_id: &str) -> String {
     format!("Replaces={}{escape}", &call_id[..call_id.len() - rest.len()])
 }
 
-/// The rules of one address family.
+/// The rules of one address family in one table.
 pub(super) struct Rules {
+    table: Table,
     is_ipv6: bool,
     program: &'static str,
     call_ids: BTreeSet<String>,
@@ -102,19 +119,23 @@ pub(super) struct Rules {
 }
 
 impl Rules {
-    pub(super) fn new(is_ipv6: bool) -> Self {
-        let program = if is_ipv6 { "ip6tables" } else { "iptables" };
-        Self {
+    pub(super) fn all(is_ipv6: bool) -> [Self; 2] {
+        [Table::Security, Table::Raw].map(|table| Self {
+            table,
             is_ipv6,
-            program,
+            program: if is_ipv6 { "ip6tables" } else { "iptables" },
             call_ids: BTreeSet::new(),
             listed: None,
-        }
+        })
+    }
+
+    fn table_name(&self) -> &'static str {
+        if self.table == Table::Raw { "raw" } else { "security" }
     }
 
     fn list(&self) -> Result<String> {
         let all = iptables(self.program)
-            .args(["--wait", "--table", "security", "--list-rules"])
+            .args([WAIT, "--table", self.table_name(), "--list-rules"])
             .output()?;
         Ok(all
             .split_inclusive('\n')
@@ -125,8 +146,8 @@ impl Rules {
     fn restore(&self, lines: &str) -> Result<()> {
         let mut program = iptables(&format!("{}-restore", self.program));
         program
-            .args(["--wait", "--noflush"])
-            .input(format!("*security\n{lines}COMMIT\n").into());
+            .args([WAIT, "--noflush"])
+            .input(format!("*{}\n{lines}COMMIT\n", self.table_name()).into());
         Ok(program.output().map(drop)?)
     }
 
@@ -134,25 +155,36 @@ impl Rules {
     pub(super) fn ensure(&mut self, call_ids: BTreeSet<String>) -> Result<()> {
         let present = self.list()?;
         let is_intact = self.listed.as_ref() == Some(&present);
-        if is_intact && call_ids == self.call_ids {
+        if is_intact && (call_ids == self.call_ids || self.table == Table::Raw) {
             return Ok(());
         }
         if self.listed.take().is_some() && !is_intact {
             tracing::warn!("another program has removed the packet rules; adding them again");
         }
-        let missing = jumps(self.is_ipv6)
+        let missing = jumps(self.table, self.is_ipv6)
             .into_iter()
             .filter(|(chain, _)| !present.contains(&format!("-j {chain}")));
-        self.restore(&(chains(&call_ids) + &missing.map(|(_, rule)| format!("-A {rule}\n")).collect::<String>()))?;
+        let added = String::from_iter(missing.map(|(_, rule)| format!("-A {rule}\n")));
+        self.restore(&(chains(self.table, &call_ids) + &added))?;
         self.listed = Some(self.list()?);
         self.call_ids = call_ids;
         Ok(())
     }
 
+    /// Removes the rules that are there. A firewall may have flushed them, or have added a saved copy.
     pub(super) fn remove(&self) -> Result<()> {
-        let jumps = jumps(self.is_ipv6).map(|(_, rule)| format!("-D {rule}\n")).concat();
-        let [flush, delete] = ["-F", "-X"].map(|verb| CHAINS.map(|chain| format!("{verb} {chain}\n")).concat());
-        self.restore(&(jumps + &flush + &delete))
+        let present = self.list()?;
+        let steps = [
+            ("-A INPUT", "-D INPUT"),
+            ("-A OUTPUT", "-D OUTPUT"),
+            ("-N", "-F"),
+            ("-N", "-X"),
+        ];
+        let lines = steps.iter().flat_map(|(listed, undone)| {
+            let rules = present.lines().filter_map(move |line| line.strip_prefix(listed));
+            rules.map(move |rest| format!("{undone}{rest}\n"))
+        });
+        self.restore(&String::from_iter(lines))
     }
 }
 

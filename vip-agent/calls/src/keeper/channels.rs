@@ -8,6 +8,7 @@ use crate::wire::ami::{self, Message};
 
 pub(super) const CALL_ID: &str = "CHANNEL(pjsip,call-id)";
 pub(super) const ENDPOINT: &str = "CHANNEL(endpoint)";
+pub(super) const TARGET: &str = "CHANNEL(pjsip,target_uri)";
 pub(super) const FEATURES: &str = "CHANNEL(dtmf_features)";
 pub(super) const USER_FIELD: &str = "CDR(userfield)";
 /// These functions have the same values on a restored channel.
@@ -209,7 +210,7 @@ impl Channels {
         };
         manager.ask(status_action().with("Channel", name), purpose);
         if !is_known {
-            self.ask_facts(name, &[CALL_ID, ENDPOINT], manager);
+            self.ask_facts(name, &[CALL_ID, ENDPOINT, TARGET], manager);
         }
     }
 

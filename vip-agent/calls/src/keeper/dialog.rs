@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::wire::sdp::{self, Media};
-use crate::wire::sip::{Message, Start, tag, uri};
+use crate::wire::sip::{Message, Start, socket_address, tag, uri};
 use crate::wire::udp::{Datagram, Direction};
 
 /// The branches of this program's own requests begin with this.
@@ -111,6 +111,9 @@ pub(crate) struct Dialog {
     pub(super) here: SocketAddr,
     /// Where Asterisk has last sent a message.
     pub(super) peer: SocketAddr,
+    /// Asterisk sends its requests to the Contact, and has not replaced that with the far end's source address.
+    #[serde(default)]
+    pub(super) follows_contact: bool,
     /// No request of Asterisk has had a higher number.
     pub(super) cseq: u32,
     /// The value of `o=` in Asterisk's last session description.
@@ -152,6 +155,12 @@ impl Dialog {
         message.method == "BYE" && matches!(message.code(), Some(200..300 | 481))
     }
 
+    /// Returns where requests go. A gateway may take them on another port than the one from which it sends.
+    pub(super) fn next_hop(&self) -> SocketAddr {
+        let contact = socket_address(&self.target).filter(|_| self.follows_contact && self.routes.is_empty());
+        contact.filter(|it| it.ip() == self.peer.ip()).unwrap_or(self.peer)
+    }
+
     /// Addresses a request to the far end.
     pub(super) fn address(&self, request: &mut Packet) {
         request.set_dialog(&self.call_id, &self.local, &self.remote);
@@ -170,7 +179,7 @@ impl Dialog {
             message: Message::request(method, "", cseq),
             direction: Direction::Outward,
             here: self.here,
-            peer: self.peer,
+            peer: self.next_hop(),
         };
         let branch = format!("{OWN_BRANCH}{}{method}{cseq}", tag(&self.local));
         packet
@@ -240,6 +249,7 @@ impl Invites {
             target: String::new(),
             here: packet.here,
             peer: packet.peer,
+            follows_contact: false,
             cseq: FIRST_CSEQ_MAX,
             origin: String::new(),
             media: Media::Audio,
@@ -255,5 +265,33 @@ impl Invites {
         }
         dialog.observe(packet);
         Some(dialog)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_request_goes_to_the_port_of_the_contact_only_where_that_of_asterisk_would() {
+        let ledger = include_str!("../../../../tests/fixtures/records/calls-1")
+            .lines()
+            .nth(1);
+        let ledger: crate::keeper::Ledger = serde_json::from_str(ledger.unwrap()).unwrap();
+        let mut dialog = ledger.entries.into_values().flatten().next().unwrap().dialog;
+        dialog.peer = ([10, 0, 0, 7], 5060).into();
+        for (target, follows_contact, routes, port) in [
+            ("sip:a@10.0.0.7:5080", true, 0, 5080),
+            ("sip:a@10.0.0.7:5080", false, 0, 5060),
+            ("sip:a@10.0.0.7:5080", true, 1, 5060),
+            ("sip:a@192.168.1.7:5080", true, 0, 5060),
+        ] {
+            dialog.target = target.to_owned();
+            dialog.follows_contact = follows_contact;
+            dialog.routes = vec!["sip:edge;lr".to_owned(); routes];
+            assert_eq!(
+                dialog.request("BYE", 1).peer,
+                ([10, 0, 0, 7], port).into(),
+                "{dialog:?}"
+            );
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! What outlasts the program: the answered dialogs, and when Asterisk was last seen with them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +15,9 @@ pub(crate) struct Watch {
     pub(super) started: String,
     /// When it last answered.
     pub(super) unix_ms: u64,
+    /// The number of its answered calls of which no dialog is known.
+    #[serde(default)]
+    pub(super) unknown_calls: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,11 +52,19 @@ pub(crate) struct Ledger {
     pub(crate) watch: Watch,
     /// The entries by Call-ID. `None` removes one.
     pub(crate) entries: BTreeMap<String, Option<Entry>>,
+    /// The UDP ports of Asterisk. A change lists those that it has opened or closed.
+    #[serde(default)]
+    pub(crate) ports: BTreeSet<u16>,
 }
 
 impl Ledger {
     pub(crate) fn apply(&mut self, change: Self) {
         self.watch = change.watch;
+        for port in change.ports {
+            if !self.ports.remove(&port) {
+                self.ports.insert(port);
+            }
+        }
         for (call_id, entry) in change.entries {
             match entry {
                 Some(entry) => self.entries.insert(call_id, Some(entry)),

@@ -1,13 +1,14 @@
 //! Numbers the actions for Asterisk, and remembers what each answer is for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::wire::ami::Message;
 
 #[derive(Debug, Clone)]
 pub(super) enum Purpose {
     Instance,
-    Ping,
+    /// Asterisk's ports. They count only if it answers afterwards, because its death closes them.
+    Ping(BTreeSet<u16>),
     /// The first list of all channels.
     Stock,
     /// The value of a function on a channel. Its call has no plan meanwhile.

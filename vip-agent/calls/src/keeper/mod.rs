@@ -22,10 +22,10 @@ use self::ledger::{Entry, Phase, Watch};
 use self::manager::{Manager, Purpose};
 pub(crate) use self::plan::{Reason, Recording};
 use self::restore::{Attempt, Tally};
-pub(crate) use self::splice::MARK;
+pub(crate) use self::splice::{DISCARD_PORT, MARK};
 use crate::mutation::Mutation;
-use crate::wire::ami;
 use crate::wire::udp::{Datagram, Direction};
+use crate::wire::{ami, sip};
 
 const PING_EVERY_MS: u64 = 1000;
 /// Asterisk has no event for a time limit that another program sets during a call, so its channels are listed this often.
@@ -49,6 +49,10 @@ pub(crate) enum Input {
     Unwatched,
     /// A recording of the dialog with this Call-ID could not be padded.
     Unrecordable(String),
+    /// The UDP ports that Asterisk has now.
+    Ports(BTreeSet<u16>),
+    /// This program is about to stop for good, and a restored call cannot be hung up without it.
+    Retired,
 }
 
 /// The driver carries these out in the order of the fields.
@@ -57,8 +61,8 @@ pub(crate) struct Effects {
     pub(crate) store: Option<Ledger>,
     /// The packets of further dialogs must be diverted; see `Keeper::diverted`.
     pub(crate) diverts_more: bool,
-    /// Asterisk is about to restore calls, and must not use the ports at which the audio of old calls arrives.
-    pub(crate) reserves_ports: bool,
+    /// Asterisk is about to restore calls, and must not use these ports of its predecessor.
+    pub(crate) reserved_ports: Option<BTreeSet<u16>>,
     /// The recordings whose last frame must be completed, each with the Call-ID of its dialog.
     pub(crate) padded: Vec<(String, Recording)>,
     /// True lets a diverted packet go its way, and false drops it.
@@ -101,6 +105,9 @@ pub(crate) struct Keeper {
     watch: Watch,
     entries: BTreeMap<String, Entry>,
     stored: Ledger,
+    /// Asterisk's ports as they were last seen, and as they are to be stored.
+    seen_ports: BTreeSet<u16>,
+    confirmed_ports: Option<BTreeSet<u16>>,
     /// The Call-IDs whose entries may differ from the stored ones.
     touched: BTreeSet<String>,
     /// The far end's Call-ID by the token of each marker, and by Asterisk's Call-ID of each splice.
@@ -128,6 +135,8 @@ impl Keeper {
             watch: stored.watch.clone(),
             entries: BTreeMap::new(),
             stored: stored.clone(),
+            seen_ports: BTreeSet::new(),
+            confirmed_ports: None,
             touched: BTreeSet::new(),
             tokens: BTreeMap::new(),
             spliced: BTreeMap::new(),
@@ -172,6 +181,12 @@ impl Keeper {
         !self.entries.is_empty()
     }
 
+    /// Returns a port on which Asterisk has a call.
+    pub(crate) fn sip_port(&self) -> Option<u16> {
+        let entry = self.entries.values().find(|entry| !entry.channel.is_empty())?;
+        Some(entry.dialog.here.port())
+    }
+
     pub(crate) fn ledger(&self) -> &Ledger {
         &self.stored
     }
@@ -189,14 +204,22 @@ impl Keeper {
                 Input::Manager(message) => self.take_message(&message),
                 Input::Disconnected => {
                     self.update_plans();
+                    self.count_unknown_calls();
                     self.session = Session::Away;
                     self.channels = Channels::default();
                     self.manager = Manager::default();
                 }
                 Input::Unrecordable(call_id) => self.end_call(&call_id, Reason::UnknownRecording),
+                Input::Ports(ports) => self.seen_ports = ports,
+                Input::Retired => {
+                    for call_id in self.diverted() {
+                        self.end_call(&call_id, Reason::Unwatched);
+                    }
+                }
                 Input::Unwatched if Mutation::UnwatchedIsTrusted.is_on() => {}
                 Input::Unwatched => {
                     self.session = Session::Away;
+                    self.watch.unknown_calls = 0;
                     for (call_id, entry) in &mut self.entries {
                         entry.plan = Err(Reason::Unwatched);
                         self.touched.insert(call_id.clone());
@@ -215,9 +238,11 @@ impl Keeper {
     }
 
     fn change_of_ledger(&mut self) -> Option<Ledger> {
+        let ports = self.confirmed_ports.take();
         let mut change = Ledger {
             watch: self.watch.clone(),
             entries: BTreeMap::new(),
+            ports: ports.map(|ports| &ports ^ &self.stored.ports).unwrap_or_default(),
         };
         for call_id in std::mem::take(&mut self.touched) {
             let entry = self.entries.get(&call_id).filter(|entry| !entry.channel.is_empty());
@@ -226,7 +251,8 @@ impl Keeper {
             }
         }
         // An idle PBX causes no writes.
-        if change.entries.is_empty() && (self.stored.entries.is_empty() || self.stored.watch == self.watch) {
+        let is_idle = self.stored.entries.is_empty() && self.stored.watch.unknown_calls == self.watch.unknown_calls;
+        if change.entries.is_empty() && (is_idle || self.stored.watch == self.watch) {
             return None;
         }
         self.stored.apply(change.clone());
@@ -283,7 +309,9 @@ impl Keeper {
         }
         if now_ms.abs_diff(self.pinged_ms) >= PING_EVERY_MS {
             self.pinged_ms = now_ms;
-            self.manager.ask(ami::Message::action("Ping"), Purpose::Ping);
+            let purpose = Purpose::Ping(self.seen_ports.clone());
+            self.manager.ask(ami::Message::action("Ping"), purpose);
+            self.count_unknown_calls();
             self.ask_about_audio();
         }
         if now_ms.abs_diff(self.listed_ms) >= LIST_EVERY_MS && self.has_calls() {
@@ -317,7 +345,10 @@ impl Keeper {
                 }
             }
             Purpose::Instance | Purpose::Stock => {}
-            Purpose::Ping => self.watch.unix_ms = self.now_ms,
+            Purpose::Ping(ports) => {
+                self.watch.unix_ms = self.now_ms;
+                self.confirmed_ports = Some(ports).filter(|_| !Mutation::PortsAreForgotten.is_on());
+            }
             Purpose::Status { channel } => self.channels.take_answer(&channel, None, message, &mut self.manager),
             Purpose::Fact { channel, function } => {
                 self.channels
@@ -331,6 +362,18 @@ impl Keeper {
             Purpose::Originate(_) => {}
             Purpose::Record(call_id) => self.note_recording(&call_id),
             Purpose::Audio(call_id) => self.judge_audio(&call_id, message.get("Value")),
+        }
+    }
+
+    /// Counts the calls that would end without a BYE, so that the report has them too.
+    fn count_unknown_calls(&mut self) {
+        if self.session == Session::Following {
+            let answered = self.channels.by_name.values().filter(|it| it.call_id().is_some());
+            let mut calls = BTreeSet::from_iter(answered.map(|channel| channel.fact("Linkedid")));
+            for entry in self.entries.values() {
+                calls.remove(&*entry.call);
+            }
+            self.watch.unknown_calls = calls.len() as u32;
         }
     }
 
@@ -365,6 +408,7 @@ impl Keeper {
             changed.extend(plan.iter().filter_map(|plan| plan.goal.partner().cloned()));
             let channel = names.first().map(|name| &self.channels.by_name[*name]);
             let ids = channel.map(|channel| (channel.fact("Uniqueid").to_owned(), channel.fact("Linkedid").to_owned()));
+            let target = channel.and_then(|channel| sip::socket_address(channel.fact(channels::TARGET)));
             match (&ids, self.timers.get(&call_id)) {
                 (None, Some((_, Timer::Forget))) => {}
                 (None, _) => self.set_timer(&call_id, TRANSACTION_MS + 8000, Timer::Forget),
@@ -375,6 +419,9 @@ impl Keeper {
             if let Some((channel, call)) = ids.filter(|(channel, _)| !channel.is_empty()) {
                 entry.channel = channel;
                 entry.call = call;
+            }
+            if entry.splice.is_none() && target.is_some() {
+                entry.dialog.follows_contact = target == sip::socket_address(&entry.dialog.target);
             }
             entry.plan = plan;
             if entry.plan.is_ok()

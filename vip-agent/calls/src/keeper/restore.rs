@@ -58,16 +58,18 @@ pub(super) struct Attempt {
 pub(super) struct Tally {
     kept: BTreeSet<String>,
     ended: BTreeMap<String, Reason>,
+    /// The number of further calls that have ended, of which no dialog was known.
+    unknown: u32,
 }
 
 impl Tally {
     pub(super) fn take(&mut self) -> Option<Report> {
-        let Self { kept, ended } = std::mem::take(self);
+        let Self { kept, ended, unknown } = std::mem::take(self);
         let mut report = Report {
             kept: kept.len() as u32,
             ended: BTreeMap::new(),
         };
-        for reason in ended.into_values() {
+        for reason in ended.into_values().chain((0..unknown).map(|_| Reason::OtherTransport)) {
             *report.ended.entry(reason).or_default() += 1;
         }
         (report != Report::default()).then_some(report)
@@ -137,10 +139,14 @@ impl Keeper {
                 }
             }
         }
+        if is_new {
+            self.tally.unknown += self.watch.unknown_calls;
+        }
         self.watch = Watch {
             node: self.node.clone(),
             started,
             unix_ms: self.now_ms,
+            unknown_calls: 0,
         };
         self.channels.ask_about_all(&mut self.manager);
 
@@ -150,7 +156,7 @@ impl Keeper {
         if verdicts.iter().any(Result::is_ok) {
             self.add_dialplan();
             self.effects.diverts_more = true;
-            self.effects.reserves_ports = true;
+            self.effects.reserved_ports = Some(self.stored.ports.clone());
         }
         for (call_id, verdict) in orphans.iter().zip(verdicts) {
             match verdict {
@@ -337,6 +343,10 @@ impl Keeper {
         let entry = self.entries.get_mut(call_id).expect("an attempt ends with its entry");
         // The endpoint's settings may offer more than the call had.
         match sdp::media(&invite.message.body) {
+            // The INVITE has the Contact and the public address of the transport that Asterisk has chosen.
+            _ if invite.here.port() != entry.dialog.here.port() => {
+                return self.end_call(call_id, Reason::UnnamedTransport);
+            }
             Some(Media::Audio) => {}
             Some(Media::Encrypted) => return self.end_call(call_id, Reason::Encrypted),
             _ => return self.end_call(call_id, Reason::NotOnlyAudio),

@@ -1,7 +1,7 @@
 //! Joins a dialog that the new Asterisk has begun to one that the far end knows, by rewriting each message.
 //!
 //! Asterisk dials a *marker*, which names no party and has the discard port. An INVITE that escapes this program
-//! therefore reaches nobody.
+//! therefore reaches no phone, even through an outbound proxy.
 
 use std::net::SocketAddr;
 
@@ -16,7 +16,7 @@ use crate::wire::udp::Direction;
 
 /// The user in each marker begins with this, by which the packet rules recognise Asterisk's side of a splice.
 pub(crate) const MARK: &str = "hfkeep-";
-const DISCARD_PORT: u16 = 9;
+pub(crate) const DISCARD_PORT: u16 = 9;
 /// The ledger may have missed Asterisk's last requests, so the numbers continue after a gap.
 pub(super) const CSEQ_GAP: u32 = 100;
 /// The first INVITE must not change whom the far end shows or bills.
@@ -131,7 +131,7 @@ impl Splice {
         }
         packet.here = dialog.here;
         if packet.peer.port() == DISCARD_PORT {
-            packet.peer = dialog.peer;
+            packet.peer = dialog.next_hop();
         }
         if packet.message.code().is_some() {
             packet.set_dialog(&dialog.call_id, &dialog.local, &dialog.remote);
@@ -143,6 +143,8 @@ impl Splice {
         message.set_branch(&format!("{}{}", message.branch(), self.branch_suffix()));
         if !self.is_confirmed {
             IDENTITY.iter().for_each(|name| message.remove(name));
+            // Asterisk sees no provisional response to this INVITE, and so could not acknowledge a reliable one.
+            message.remove_extension("100rel");
         }
         Some(packet)
     }

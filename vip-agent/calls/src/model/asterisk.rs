@@ -132,6 +132,7 @@ impl Asterisk {
         invite.add("Call-ID", self.unique());
         invite.add("From", format!("<sip:pbx>;tag={}", self.unique()));
         invite.add("To", format!("<{uri}>"));
+        invite.add("Supported", "100rel, timer");
         invite.body = description(1, self.count.into(), false);
         channel.dialog = Some((invite.clone(), to));
         channel.is_restored = true;

@@ -8,6 +8,7 @@ use rand::RngExt as _;
 
 use self::phone::Phone;
 use self::world::{Outcome, World};
+use crate::keeper::Reason;
 use crate::mutation::{ACTIVE, Mutation};
 
 /// The numbers of the phones whose calls can be kept, if nothing else happens to them.
@@ -58,7 +59,8 @@ fn office(seed: u64) -> Result<World, &'static str> {
     let name = world.add(waiting, "Queue", "sales,t");
     world.asterisk.event("QueueCallerJoin", &name, &[]);
     world.add(Phone::new(23), "VoiceMail", "");
-    world.run(1000).map(|()| world)
+    // Asterisk's ports are stored within two seconds.
+    world.run(2000).map(|()| world)
 }
 
 fn set_muted(world: &mut World, number: usize, is_muted: bool) {
@@ -161,6 +163,41 @@ fn each_kind_of_call_is_kept_three_times_and_the_others_end() {
 }
 
 #[test]
+fn a_call_without_a_known_dialog_is_reported_as_ended() {
+    let mut world = World::new(0);
+    world.run(1000).unwrap();
+    world.asterisk.answer(&Phone::new(0), "VoiceMail", "");
+    world.run(2000).unwrap();
+    for _ in 0..2 {
+        world.kill_asterisk(true, 1000);
+        world.run(3000).unwrap();
+    }
+    let ended = Vec::from_iter(world.reports.into_iter().flat_map(|report| report.ended));
+    assert_eq!(ended, [(Reason::OtherTransport, 1)]);
+}
+
+#[test]
+fn a_call_ends_if_asterisk_chooses_another_transport() {
+    let mut world = office(0).unwrap();
+    world.kill_asterisk(true, 1000);
+    world.sip_port = 5070;
+    world.run(4000).unwrap();
+    assert!(world.phones.iter().all(|phone| phone.is_ended));
+    assert!(world.reports[0].ended.contains_key(&Reason::UnnamedTransport));
+}
+
+#[test]
+fn the_restored_calls_end_when_the_keeper_is_turned_off() {
+    let mut world = office(0).unwrap();
+    world.kill_asterisk(true, 1000);
+    world.run(12_000).unwrap();
+    assert!(!world.asterisk.channels.is_empty());
+    world.retire_keeper();
+    world.run(1000).unwrap();
+    assert!(world.phones.iter().all(|phone| phone.is_ended) && world.asterisk.channels.is_empty());
+}
+
+#[test]
 fn no_promise_depends_on_the_step_at_which_the_keeper_is_killed() {
     for effects in 0.. {
         let mut world = office(1).unwrap();
@@ -190,6 +227,7 @@ fn no_story_breaks_a_promise() {
 fn the_stories_find_a_mutation_of_each_rule() {
     for (mutation, broken) in [
         (Mutation::AnyBridgeIsACall, "the wrong parties"),
+        (Mutation::PortsAreForgotten, "the wrong parties"),
         (Mutation::UnwatchedIsTrusted, "the wrong parties"),
         (Mutation::UnknownInviteLeaves, "a new call"),
         (Mutation::RedirectIsPassedOn, "a new call"),

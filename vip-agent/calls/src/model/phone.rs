@@ -109,6 +109,8 @@ impl Phone {
                 return Err("one-way audio");
             } else if self.silent_since_ms.is_some_and(|since_ms| now_ms > since_ms + 30_500) {
                 return Err("too late");
+            } else if message.header("Supported") != "timer" {
+                return Err("other extensions");
             } else if !origin.starts_with("- 0 ") || version <= self.version {
                 return Err("another session");
             }

@@ -14,6 +14,8 @@ use crate::wire::{ami, sip};
 
 const TICK_MS: u64 = 50;
 const VIP: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1)), 5060);
+/// The party of a call on TCP sends its audio to this port of the first Asterisk, but pauses during the restoration.
+const STRANGERS_PORT: u16 = 10_002;
 
 /// The promise that was broken.
 pub(super) type Outcome = Result<(), &'static str>;
@@ -28,6 +30,9 @@ pub(super) struct World {
     pub(super) reports: Vec<Report>,
     /// The keeper is killed when this many of its effects have been carried out.
     pub(super) effects_left: Option<usize>,
+    /// The port of the transport on which Asterisk sends.
+    pub(super) sip_port: u16,
+    is_strangers_port_free: bool,
     node: u32,
     boots_at_ms: u64,
     keeper: Option<Keeper>,
@@ -52,6 +57,8 @@ impl World {
             ledger: Ledger::default(),
             reports: Vec::new(),
             effects_left: None,
+            sip_port: VIP.port(),
+            is_strangers_port_free: false,
             node: 1,
             boots_at_ms: 0,
             keeper: None,
@@ -107,6 +114,10 @@ impl World {
         self.kill_keeper(1_000_000);
     }
 
+    pub(super) fn retire_keeper(&mut self) {
+        self.inputs.push(Input::Retired);
+    }
+
     pub(super) fn kill_asterisk(&mut self, is_failover: bool, for_ms: u64) {
         self.asterisk = Asterisk::new(self.asterisk.instance + 1);
         self.boots_at_ms = self.now_ms + for_ms;
@@ -153,6 +164,9 @@ impl World {
         }
         if effects.diverts_more && self.survives_effect() {
             self.diverted = wanted;
+        }
+        if let Some(ports) = effects.reserved_ports.filter(|_| self.asterisk.instance == 2) {
+            self.is_strangers_port_free = !ports.contains(&STRANGERS_PORT);
         }
         let passed = diverted
             .into_iter()
@@ -217,6 +231,9 @@ impl World {
                 .or_default();
             times.retain(|time_ms| self.now_ms < time_ms + 59_000);
             times.push(self.now_ms);
+            if self.is_strangers_port_free {
+                return Err("the wrong parties");
+            }
             if times.len() > 3 {
                 return Err("too often");
             }
@@ -273,6 +290,8 @@ impl World {
                 self.asterisk.event("FullyBooted", "", &[]);
             }
         }
+        let ports = BTreeSet::from_iter((self.asterisk.instance == 1).then_some(STRANGERS_PORT));
+        self.inputs.insert(0, Input::Ports(ports));
         // The manager interface keeps its order, but may lag behind the packets.
         if self.random.random_bool(0.7) {
             self.inputs
@@ -296,7 +315,8 @@ impl World {
         }
         self.asterisk.tick(now_ms);
         for (message, to) in std::mem::take(&mut self.asterisk.to_network) {
-            let sent = datagram(&message, to, Direction::Outward);
+            let mut sent = datagram(&message, to, Direction::Outward);
+            sent.source.set_port(self.sip_port);
             if String::from_utf8_lossy(&sent.payload).contains(&format!("sip:{MARK}"))
                 && !message.header("To").contains("elsewhere")
             {

@@ -1,9 +1,12 @@
 //! SIP messages (RFC 3261) as lists of headers. Whatever is not changed stays as it was, in its order.
 
+use std::net::SocketAddr;
+
 /// The compact names of the headers that the program reads or changes.
-const COMPACT: [(&str, &str); 7] = [
+const COMPACT: [(&str, &str); 8] = [
     ("f", "From"),
     ("i", "Call-ID"),
+    ("k", "Supported"),
     ("l", "Content-Length"),
     ("m", "Contact"),
     ("r", "Refer-To"),
@@ -184,6 +187,18 @@ impl Message {
         self.headers.retain(|(header, _)| !is_named(header, name));
     }
 
+    /// Removes an option tag from the headers that offer or require it.
+    pub(crate) fn remove_extension(&mut self, option: &str) {
+        for name in ["Supported", "Require"] {
+            let options = self.values(name).flat_map(|value| value.split(',')).map(str::trim);
+            let others = Vec::from_iter(options.filter(|it| *it != option)).join(", ");
+            self.remove(name);
+            if !others.is_empty() {
+                self.add(name, others);
+            }
+        }
+    }
+
     /// Returns the id of the transaction.
     pub(crate) fn branch(&self) -> &str {
         parameter(self.header("Via").split(',').next().unwrap_or_default(), "branch")
@@ -219,6 +234,13 @@ pub(crate) fn uri(value: &str) -> &str {
     address(value).0.trim()
 }
 
+/// Returns the host and the port of a URI, unless its host is a name.
+pub(crate) fn socket_address(value: &str) -> Option<SocketAddr> {
+    let bare = bracketed(value).map_or(value, |(uri, _)| uri).strip_prefix("sip:")?;
+    let host = bare.rsplit('@').next()?.split([';', '?']).next()?;
+    host.parse().or_else(|_| format!("{host}:5060").parse()).ok()
+}
+
 /// Returns the tag in the value of From or To, or an empty text.
 pub(crate) fn tag(value: &str) -> &str {
     parameter(address(value).1, "tag")
@@ -252,5 +274,16 @@ mod tests {
         assert_eq!(message.uris("Record-Route"), ["sip:1;lr", "sip:2;lr", "sip:3;lr"]);
         assert_eq!(message.body, b"\xff\xfe");
         assert_eq!(Message::parse(&text[..text.len() - 5]), None);
+    }
+
+    #[test]
+    fn the_address_of_a_uri_has_the_default_port() {
+        for (value, expected) in [
+            ("<sip:1;x=y@10.0.0.7:5080;transport=udp>", "10.0.0.7:5080"),
+            ("sip:[fd00::7];ob", "[fd00::7]:5060"),
+            ("sip:1@gateway:5080", ""),
+        ] {
+            assert_eq!(socket_address(value), expected.parse().ok(), "{value}");
+        }
     }
 }

@@ -67,6 +67,10 @@ impl KeepCalls {
                 "the change was not confirmed. Nothing was changed"
             );
         }
+        if is_on && !on {
+            // The program ends the calls that it has restored if it is stopped without its user.
+            calls::remove_user(&config)?;
+        }
         if on != is_on {
             let text = calls::switched(&config, &text::read(&config.file)?, on)?;
             ensure!(Apply::for_command(&config, text)?, "the change is not in effect");

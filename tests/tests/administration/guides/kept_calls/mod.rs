@@ -214,13 +214,21 @@ fn calls_go_on(machines: &Machines, phones: &Phones) {
         Ok(phones[201].log().contains("received event: '7'").then_some(()))
     })
     .unwrap();
+    // A firewall refuses the packets to the marker's port.
+    run("iptables -A OUTPUT -p udp --dport 9 -j DROP");
     pause(Duration::from_secs(50));
     survive(
         "restart",
         Box::new(|| drop(run("holdfast pbx restart asterisk"))),
         &kept,
     );
+    run("iptables -D OUTPUT -p udp --dport 9 -j DROP");
     run("pkill -KILL --exact holdfast-calls; sleep 3; holdfast wait; holdfast clear");
+    // The rules outlast a restart of the program, and so do their counters.
+    run(
+        "count() { iptables -t security -vxL INPUT | awk '/HOLDFAST/ { print $1 }'; }
+        before=$(count); holdfast pbx restart calls; holdfast wait; sleep 1; test $(count) -ge $before",
+    );
     phones.wait_heard(&kept);
 
     // A blind transfer, an attended one, and an agent for the caller who waits.
@@ -235,10 +243,14 @@ fn calls_go_on(machines: &Machines, phones: &Phones) {
     phones.wait_heard(&kept);
 
     let length = (now() - began).as_secs();
-    [201, 202, 112, 105, 107, 204]
+    [201, 202, 112, 107, 204]
         .into_iter()
         .for_each(|number| phones[number].hang_up());
-    phones.wait_ended(&[101, 102, 103, 111, 203]);
+    phones.wait_ended(&[101, 102, 103, 203]);
+    // The last call ends with the program, which also removes a saved copy of its rules.
+    run("iptables-save -t security | iptables-restore --noflush");
+    run("holdfast config keep-calls off; test ! -e /etc/asterisk/manager.d/holdfast.conf");
+    phones.wait_ended(&[105, 111]);
     wait_output(active(machines), CHANNELS, "0 active channels");
     let sizes = run(&format!(
         "cd {RECORDINGS}; ls; od --address-radix=n --format=u4 -j40 -N4 agent.wav; od -An -tu4 -j40 -N4 out.wav"
@@ -273,12 +285,7 @@ fn calls_go_on(machines: &Machines, phones: &Phones) {
         "root 600"
     );
 
-    run("holdfast config keep-calls off; test ! -e /etc/asterisk/manager.d/holdfast.conf");
-    wait_output(
-        active(machines),
-        "iptables -t security -S | grep HOLDFAST || echo gone",
-        "gone",
-    );
+    wait_output(active(machines), "iptables-save | grep HOLDFAST || echo gone", "gone");
     ordinary::wait_ok(active(machines));
 }
 
