@@ -347,7 +347,7 @@ impl Keeper {
             Purpose::Instance | Purpose::Stock => {}
             Purpose::Ping(ports) => {
                 self.watch.unix_ms = self.now_ms;
-                self.confirmed_ports = Some(ports).filter(|_| !Mutation::PortsAreForgotten.is_on());
+                self.confirmed_ports = (!Mutation::PortsAreForgotten.is_on()).then_some(ports);
             }
             Purpose::Status { channel } => self.channels.take_answer(&channel, None, message, &mut self.manager),
             Purpose::Fact { channel, function } => {
