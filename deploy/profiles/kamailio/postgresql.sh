@@ -58,6 +58,18 @@ create_cluster() {
     finish_cluster
 }
 
+# A crash recovery writes all replayed pages before it accepts a connection. A standby does so after its promotion, but
+# first copies a whole segment of the log. That pays only if there is more than one segment to replay.
+recovers_sooner_as_standby() {
+    # A failover has interrupted the last promotion.
+    [ ! -e "$data/standby.signal" ] || return 0
+    control=$(as_postgres env LC_ALL=C "$programs/pg_controldata" "$data")
+    ! echo "$control" | grep --quiet --extended-regexp 'cluster state: +shut down$|wal_level setting: +minimal$' || return 1
+    first=$(echo "$control" | sed --quiet 's/^.*REDO WAL file: *//p')
+    later=$(cd / && as_postgres find "$data/pg_wal/" -maxdepth 1 -type f -newer "$data/pg_wal/$first" ! -name '*.*' -printf x)
+    [ "${#later}" -gt 1 ]
+}
+
 start() {
     [ -d "$data" ] || create_cluster
     version=$(as_postgres cat "$data/PG_VERSION")
@@ -69,10 +81,8 @@ start() {
     set -- -c recovery_init_sync_method=syncfs
     # Each page that is read ahead costs the mount a request of its own.
     [ "$version" -lt 15 ] || set -- "$@" -c recovery_prefetch=off
-    # A crash recovery writes all replayed pages before it accepts a connection, but a promoted standby does so afterwards.
     # A standby runs `restore_command` when it needs more of the log, and replays all that it has before its promotion.
-    control=$(as_postgres env LC_ALL=C "$programs/pg_controldata" "$data")
-    if ! echo "$control" | grep --quiet --extended-regexp 'cluster state: +shut down$|wal_level setting: +minimal$'; then
+    if recovers_sooner_as_standby; then
         as_postgres touch "$data/standby.signal"
         set -- "$@" -c hot_standby=off -c "restore_command=$programs/pg_ctl promote --no-wait --pgdata=. >/dev/null 2>&1; exit 1"
     fi

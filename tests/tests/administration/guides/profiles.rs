@@ -20,7 +20,29 @@ fn setup_starts_kamailio() {
     an_upgrade_of_postgresql_keeps_the_subscribers(active(&machines));
     calls_work_as_soon_as_rtpengine_answers_again(&machines);
     kamailio_is_restarted_if_it_stands_still_but_not_if_it_waits(active(&machines));
+    postgresql_is_promoted_only_after_a_long_log(active(&machines));
     a_standby_needs_the_same_programs(&machines);
+}
+
+/// A promotion begins a new timeline, for which PostgreSQL copies a whole segment of its log.
+fn postgresql_is_promoted_only_after_a_long_log(node: &Machine) {
+    let psql = "cd /; runuser -u postgres -- psql --host=@holdfast-kamailio --quiet --tuples-only --no-align";
+    let timeline = format!("{psql} -c 'SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)'");
+    // No checkpoint may shorten the log.
+    sh(
+        node,
+        &format!("{psql} -c 'ALTER SYSTEM SET max_wal_size = 1024' -c 'SELECT pg_reload_conf()'"),
+    );
+    for (segments, is_promoted) in [(0, false), (2, true)] {
+        let before = sh(node, &format!("holdfast clear >/dev/null; {timeline}"));
+        let fill = " -c 'SELECT pg_switch_wal(), pg_sleep(0.1)' -c 'CREATE TABLE t ()' -c 'DROP TABLE t'";
+        sh(node, &format!("{psql} -c CHECKPOINT{}", fill.repeat(segments)));
+        sh(node, "pkill -KILL --exact postgres");
+        let after = wait_output(node, &timeline, "0000");
+        assert_eq!(after.trim() != before.trim(), is_promoted, "{segments} segments");
+        sh(node, "holdfast wait");
+    }
+    sh(node, "holdfast clear");
 }
 
 fn kamailio_is_restarted_if_it_stands_still_but_not_if_it_waits(node: &Machine) {
