@@ -9,6 +9,7 @@ seconds=$2
 for bin in /usr/lib/postgresql/*/bin; do :; done
 export PGHOST=/tmp PGDATABASE=postgres
 cd /
+trap '(($? == 0)) || { tail /tmp/speed.log; journalctl --no-pager --lines 40; }' EXIT
 
 as_postgres() { setpriv --reuid=postgres --regid=postgres --clear-groups "$bin/$1" "${@:2}"; }
 # The settings are those of the Kamailio profile.
