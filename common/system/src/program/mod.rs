@@ -99,6 +99,7 @@ pub struct Program {
     /// Replaces the pipe from which the standard error is read.
     errors: Option<File>,
     is_interactive: bool,
+    nice: Option<i32>,
 }
 
 impl Program {
@@ -116,6 +117,7 @@ impl Program {
             output: Output::Returned(OUTPUT_BYTES_MAX),
             errors: None,
             is_interactive: false,
+            nice: None,
         }
     }
 
@@ -190,6 +192,12 @@ impl Program {
     /// thread ends, it gets SIGINT first, so that it can clean up.
     pub fn interactive(&mut self) -> &mut Self {
         self.is_interactive = true;
+        self
+    }
+
+    /// Sets the program's nice value, if the kernel allows that.
+    pub fn nice(&mut self, nice: i32) -> &mut Self {
+        self.nice = Some(nice);
         self
     }
 

@@ -190,11 +190,17 @@ fn start(program: &mut Program, output: &mut Stream, errors: &mut Stream) -> io:
         None if is_interactive => Stdio::inherit(),
         None => Stdio::null(),
     });
-    let prepare = move || match is_interactive {
-        true => Ok(process::set_parent_process_death_signal(Some(Signal::INT))?),
-        false => Ok(process::setsid().map(drop)?),
+    let nice = program.nice;
+    let prepare = move || {
+        if let Some(nice) = nice {
+            let _ = process::setpriority_process(None, nice);
+        }
+        match is_interactive {
+            true => Ok(process::set_parent_process_death_signal(Some(Signal::INT))?),
+            false => Ok(process::setsid().map(drop)?),
+        }
     };
-    // SAFETY: between fork and exec, the closure makes one system call and allocates nothing.
+    // SAFETY: between fork and exec, the closure only makes system calls and allocates nothing.
     let child = unsafe { command.pre_exec(prepare) }.spawn();
     // The command holds the writing ends of the pipes.
     command.stdout(Stdio::null()).stderr(Stdio::null());

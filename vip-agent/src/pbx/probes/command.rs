@@ -11,12 +11,22 @@ use crate::pbx::units::Environment;
 
 /// How much of the last line of the output is reported.
 const REPORTED_BYTES: usize = 200;
+/// Starting a probe takes far more processor time than answering it. At the priority of a database's busy workers, it
+/// would time out before it has asked, and a healthy unit would be killed. This value outweighs 28 of them.
+const PROBE_NICE: i32 = -15;
 
 /// Runs the command until it exits, or kills it with all its children when the time is over. A child that outlives the
 /// command is not waited for, even if it holds the command's output open.
 pub(crate) async fn run(words: &[String], environment: &Environment, within: Duration) -> Result<()> {
     let mut program = environment.program(words, within)?;
     program.output_to(Output::WithErrors);
+    finish(program, program_of(words)).await.map(drop)
+}
+
+/// Runs a command like `run`, ahead of the PBX's other processes.
+pub(super) async fn run_probe(words: &[String], environment: &Environment, within: Duration) -> Result<()> {
+    let mut program = environment.program(words, within)?;
+    program.output_to(Output::WithErrors).nice(PROBE_NICE);
     finish(program, program_of(words)).await.map(drop)
 }
 

@@ -53,7 +53,7 @@ pub(crate) async fn probe(health: &Health, environment: &Environment, within: Du
 
 async fn probe_from(health: &Health, environment: &Environment, within: Duration, from: AnswerFrom) -> Result<()> {
     match health {
-        Health::Command(words) => run(words, environment, within).await,
+        Health::Command(words) => command::run_probe(words, environment, within).await,
         Health::Sip(target) => with_timeout(within, &sip::describe(target), sip::options(target, from)).await,
         Health::Tcp(address) => {
             let doing = format!("connecting to {address}");
@@ -114,6 +114,15 @@ mod tests {
         let failed = run(&shell("seq 200000; exit 1"), Duration::from_secs(20)).await;
         let failed = failed.unwrap_err().sentence();
         assert!(failed.ends_with("last output: 200000"), "{failed}");
+    }
+
+    #[tokio::test]
+    async fn only_a_probe_runs_ahead_of_other_processes() {
+        let is_urgent = shell("test $(nice) -lt -10");
+        let within = Duration::from_secs(20);
+        assert!(run(&is_urgent, within).await.is_err());
+        let result = probe(&Health::Command(is_urgent), within).await;
+        assert_eq!(result.is_ok(), rustix::process::geteuid().is_root());
     }
 
     #[tokio::test]
