@@ -28,8 +28,8 @@ enum Task {
     Probe,
     /// Print why calls cannot be kept, if there is a reason
     Check,
-    /// Delete the user of Asterisk's manager interface
-    RemoveUser,
+    /// After the program has stopped, end the restored calls and remove the rules, the ledger and the manager's user
+    Remove(Options),
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -45,6 +45,6 @@ async fn main() -> Result<()> {
             }
             Ok(())
         }
-        Task::RemoveUser => host::remove_user(&settings),
+        Task::Remove(options) => host::remove(options, &settings, &socket).await,
     }
 }

@@ -1,11 +1,12 @@
 //! Adds the unit that keeps Asterisk's calls to a configuration, and removes it. The program is in `vip-agent/calls`.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_cluster::server::{output, run};
+use holdfast_cluster::server::output;
 use holdfast_config::{Config, Unit, UnitControl};
-use holdfast_system::escape;
+use holdfast_system::{Limit, Program, escape};
 use toml_edit::{Array, DocumentMut, Item};
 
 const PROGRAM: &str = "holdfast-calls";
@@ -33,7 +34,7 @@ pub(crate) fn is_possible(units: &[Unit]) -> bool {
 }
 
 /// Returns the command for one task of the program, which is installed next to this one.
-pub(crate) fn command(config: &Config, task: &str) -> Result<Vec<String>> {
+fn command(config: &Config, task: &str) -> Result<Vec<String>> {
     let program: PathBuf = std::env::current_exe()?.with_file_name(PROGRAM);
     ensure!(
         program.exists(),
@@ -47,12 +48,10 @@ pub(crate) fn command(config: &Config, task: &str) -> Result<Vec<String>> {
     Ok(words)
 }
 
-/// Removes the user of Asterisk's manager interface, if this configuration keeps calls.
-pub(crate) fn remove_user(config: &Config) -> Result<()> {
-    match is_on(&config.units) {
-        true => run(&command(config, "remove-user")?),
-        false => Ok(()),
-    }
+/// Ends the restored calls and removes what the program has added to this server, once its unit has stopped.
+pub(crate) fn remove(config: &Config) -> Result<()> {
+    let mut program = Program::from_words(&command(config, "remove")?, Limit::Total(Duration::from_secs(60)));
+    Ok(program.envs(config.unit_variables()).output().map(drop)?)
 }
 
 /// Fails if this server's Asterisk or packages lack something.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use holdfast_system::clock::Stopwatch;
 use holdfast_system::safe_path::{RootedPath, unless_missing};
+use procfs::{ProcError, ProcResult};
 use rustix::fs::OFlags;
 use socket2::{Domain, Protocol, Socket, Type};
 
@@ -18,19 +19,17 @@ use crate::keeper::Recording;
 const LISTEN_FOR: Duration = Duration::from_millis(70);
 
 /// Returns the ports for RTP of the user who has this port for SIP. They are even, and not privileged.
-pub(super) fn ports_beside(sip_port: u16) -> BTreeSet<u16> {
-    // A server may lack IPv6.
-    let tables = [procfs::net::udp(), procfs::net::udp6()];
-    let sockets = || {
-        tables
-            .iter()
-            .flatten()
-            .flatten()
-            .map(|it| (it.local_address.port(), it.uid))
-    };
+pub(super) fn ports_beside(sip_port: u16) -> ProcResult<BTreeSet<u16>> {
+    let mut table = procfs::net::udp()?;
+    match procfs::net::udp6() {
+        // A server may lack IPv6.
+        Err(ProcError::NotFound(_)) => {}
+        more => table.extend(more?),
+    }
+    let sockets = || table.iter().map(|socket| (socket.local_address.port(), socket.uid));
     let owner = sockets().find(|(port, _)| *port == sip_port).map(|(_, uid)| uid);
     let own = sockets().filter(|(port, uid)| Some(*uid) == owner && *port >= 1024 && port.is_multiple_of(2));
-    own.map(|(port, _)| port).collect()
+    Ok(own.map(|(port, _)| port).collect())
 }
 
 /// Occupies these ports, and those at which RTP arrives, unless they are in use. A party that nobody can tell of its
@@ -60,10 +59,11 @@ pub(super) fn occupy_ports(any: IpAddr, mut ports: BTreeSet<u16>) -> io::Result<
             ports.insert(u16::from_be_bytes([*high, *low]));
         }
     }
-    Ok(ports
+    ports
         .into_iter()
-        .filter_map(|port| UdpSocket::bind((any, port)).ok())
-        .collect())
+        .map(|port| UdpSocket::bind((any, port)))
+        .filter(|bound| !matches!(bound, Err(error) if error.kind() == io::ErrorKind::AddrInUse))
+        .collect()
 }
 
 /// Completes the last frame of a recording. Asterisk has named the file, so root changes none outside the mount.
@@ -93,10 +93,12 @@ mod tests {
         let sip = sockets.next().unwrap();
         let audio = sockets.find(|socket| port(socket) % 2 == 0).unwrap();
         let wanted = port(&audio);
-        assert!(ports_beside(port(&sip)).contains(&wanted));
+        assert!(ports_beside(port(&sip)).unwrap().contains(&wanted));
         drop(audio);
-        let occupied = occupy_ports(Ipv4Addr::UNSPECIFIED.into(), [wanted].into()).unwrap();
+        let occupied = occupy_ports(Ipv4Addr::UNSPECIFIED.into(), [wanted, port(&sip)].into()).unwrap();
         assert!(occupied.iter().any(|socket| port(socket) == wanted));
+        // Only a port that is in use may be left out.
+        assert!(occupy_ports(Ipv4Addr::new(192, 0, 2, 1).into(), [wanted].into()).is_err());
     }
 
     #[test]

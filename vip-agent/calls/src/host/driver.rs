@@ -10,13 +10,13 @@ use anyhow::{Context as _, Result};
 use holdfast_proto::snapshot::backups_client::BackupsClient;
 use holdfast_proto::snapshot::record_request::Fact;
 use holdfast_proto::snapshot::{RecordRequest, RestoredCalls};
-use holdfast_system::clock::{boottime_ms, unix_ms};
+use holdfast_system::clock::{Stopwatch, boottime_ms, unix_ms};
 use holdfast_system::safe_path::{RootedPath, unless_missing};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::ledger_file::LedgerFile;
@@ -33,6 +33,9 @@ const CHECK_RULES_EVERY_MS: u64 = 5000;
 const LIST_PORTS_EVERY_MS: u64 = 1000;
 /// vip-agent stops this unit and Asterisk at the same time, and the ledger is valid only if Asterisk ends first.
 const OUTLAST_ASTERISK_MS: u64 = 5000;
+const STOPPED_WITHIN: Duration = Duration::from_secs(15);
+/// This sends each BYE up to four times.
+const REPEAT_BYES_FOR: Duration = Duration::from_secs(4);
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -72,8 +75,6 @@ struct Driver {
     rules: Vec<Rules>,
     rules_checked_ms: u64,
     ports_listed_ms: u64,
-    /// The program is stopping for good.
-    is_retired: bool,
     /// The unspecified address of each family that has a VIP.
     families: BTreeSet<IpAddr>,
     reserved: Vec<UdpSocket>,
@@ -94,39 +95,10 @@ pub async fn run(options: Options, settings: &Path, daemon: &Path) -> Result<()>
         },
     )?;
     let mut terminate = signal(SignalKind::terminate())?;
-    // Only one process can open this, so it also guards the ledger and the socket.
-    let netfilter = Netfilter::open().context("opening NFLOG and NFQUEUE")?;
-    let file = LedgerFile::open(&options.mount).context("opening the mount")?;
-    let ledger = file.read().unwrap_or_else(|error| {
-        warn!("ignoring the ledger, whose calls will get no BYE: {error:#}");
-        Ledger::default()
-    });
+    let mut driver = Driver::open(options, daemon)?;
     let socket = super::own_socket(daemon);
     unless_missing(RootedPath::entry(&socket)?.remove_file())?;
     let listener = UnixListener::bind(&socket).context("listening for probes")?;
-    let any = |vip: &str| -> IpAddr {
-        if vip.contains(':') {
-            [0_u16; 8].into()
-        } else {
-            [0_u8; 4].into()
-        }
-    };
-    let families = BTreeSet::from_iter(options.vips.split(' ').map(any));
-    let mut driver = Driver {
-        keeper: Keeper::new(ledger, &options.node, rand::random(), unix_ms()),
-        file,
-        netfilter,
-        rules: families.iter().flat_map(|any| Rules::all(any.is_ipv6())).collect(),
-        rules_checked_ms: 0,
-        ports_listed_ms: 0,
-        is_retired: false,
-        families,
-        reserved: Vec::new(),
-        actions: None,
-        problems: Problems::default(),
-        daemon: daemon.to_owned(),
-        mount: options.mount,
-    };
     let (sender, mut news) = mpsc::channel(1024);
     tokio::spawn(manager_link::run(settings.to_owned(), sender));
 
@@ -148,11 +120,7 @@ pub async fn run(options: Options, settings: &Path, daemon: &Path) -> Result<()>
                 // The prober may have given up.
                 let _ = stream.into_std()?.write_all(problem.map_or("", String::as_str).as_bytes());
             }
-            _ = terminate.recv() => {
-                stop_at_ms = Some(boottime_ms() + OUTLAST_ASTERISK_MS);
-                driver.is_retired = manager_user::is_removed(settings);
-                inputs.extend(driver.is_retired.then_some(Input::Retired));
-            }
+            _ = terminate.recv() => stop_at_ms = Some(boottime_ms() + OUTLAST_ASTERISK_MS),
             () = sleep(if driver.keeper.has_calls() { TICK } else { IDLE_TICK }) => {}
         }
         for item in received {
@@ -161,7 +129,82 @@ pub async fn run(options: Options, settings: &Path, daemon: &Path) -> Result<()>
     }
 }
 
+/// Undoes what `run` has done. Nobody could hang up a restored call afterwards, so this ends those calls.
+pub async fn remove(options: Options, settings: &Path, daemon: &Path) -> Result<()> {
+    // The user is added first and removed last.
+    if !manager_user::exists(settings)? {
+        return Ok(());
+    }
+    let stopped = async {
+        while super::ask_running(daemon).await.is_ok() {
+            sleep(TICK).await;
+        }
+    };
+    timeout(STOPPED_WITHIN, stopped)
+        .await
+        .context("holdfast-calls still runs. Run `holdfast config keep-calls off`")?;
+    let mut driver = Driver::open(options, daemon)?;
+    if !driver.keeper.diverted().is_empty() {
+        driver.end_restored_calls(settings).await?;
+    }
+    driver.file.remove().context("removing the ledger")?;
+    driver.remove_rules()?;
+    manager_user::remove(settings)
+}
+
 impl Driver {
+    fn open(options: Options, daemon: &Path) -> Result<Self> {
+        // Only one process can open this, so it also guards the ledger and the socket.
+        let netfilter = Netfilter::open().context("opening NFLOG and NFQUEUE")?;
+        let file = LedgerFile::open(&options.mount).context("opening the mount")?;
+        let ledger = file.read().unwrap_or_else(|error| {
+            warn!("ignoring the ledger, whose calls will get no BYE: {error:#}");
+            Ledger::default()
+        });
+        let any = |vip: &str| -> IpAddr {
+            if vip.contains(':') {
+                [0_u16; 8].into()
+            } else {
+                [0_u8; 4].into()
+            }
+        };
+        let families = BTreeSet::from_iter(options.vips.split(' ').map(any));
+        Ok(Self {
+            keeper: Keeper::new(ledger, &options.node, rand::random(), unix_ms()),
+            file,
+            netfilter,
+            rules: families.iter().flat_map(|any| Rules::all(any.is_ipv6())).collect(),
+            rules_checked_ms: 0,
+            ports_listed_ms: 0,
+            families,
+            reserved: Vec::new(),
+            actions: None,
+            problems: Problems::default(),
+            daemon: daemon.to_owned(),
+            mount: options.mount,
+        })
+    }
+
+    /// The keeper gets none of Asterisk's messages here, so it restores nothing.
+    async fn end_restored_calls(&mut self, settings: &Path) -> Result<()> {
+        let (sender, mut news) = mpsc::channel(1024);
+        let link = tokio::spawn(manager_link::run(settings.to_owned(), sender));
+        if let Some(News::Connected(actions)) = news.recv().await {
+            self.actions = Some(actions);
+        }
+        self.step(vec![Input::Retired])?;
+        let watch = Stopwatch::start();
+        while watch.elapsed() < REPEAT_BYES_FOR {
+            tokio::select! {
+                packets = self.netfilter.receive() => self.step(packets.context("reading packets")?)?,
+                _ = news.recv() => {}
+                () = sleep(TICK) => self.step(Vec::new())?,
+            }
+        }
+        link.abort();
+        Ok(())
+    }
+
     fn take_news(&mut self, news: News, inputs: &mut Vec<Input>) {
         match news {
             News::Connected(actions) => {
@@ -190,7 +233,8 @@ impl Driver {
             && let Some(port) = self.keeper.sip_port()
         {
             self.ports_listed_ms = boottime_ms();
-            inputs.push(Input::Ports(audio::ports_beside(port)));
+            let ports = audio::ports_beside(port).context("listing Asterisk's ports")?;
+            inputs.push(Input::Ports(ports));
         }
         let Effects {
             store,
@@ -268,10 +312,14 @@ impl Driver {
         if self.actions.is_some() {
             self.step(vec![Input::Unwatched])?;
             // The packets of restored calls must wait for the next process. Asterisk would refuse them.
-            if !self.is_retired && !self.keeper.diverted().is_empty() {
+            if !self.keeper.diverted().is_empty() {
                 return Ok(());
             }
         }
+        self.remove_rules()
+    }
+
+    fn remove_rules(&self) -> Result<()> {
         self.rules
             .iter()
             .try_for_each(Rules::remove)

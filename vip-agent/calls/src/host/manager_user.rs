@@ -97,9 +97,8 @@ pub(super) fn address(settings: &Path) -> Result<SocketAddr> {
         .into())
 }
 
-/// Returns true if the user has been removed.
-pub(super) fn is_removed(settings: &Path) -> bool {
-    (open(settings).and_then(|directory| read(&directory.join(OWN)))).is_ok_and(|text| text.is_empty())
+pub(super) fn exists(settings: &Path) -> Result<bool> {
+    Ok(unless_missing(open(settings)?.join(OWN).metadata())?.is_some())
 }
 
 /// Adds the user unless it exists, and returns its password.
@@ -168,7 +167,7 @@ pub(super) fn reload(settings: &Path) {
     }
 }
 
-pub fn remove_user(settings: &Path) -> Result<()> {
+pub(super) fn remove(settings: &Path) -> Result<()> {
     unless_missing(open(settings)?.join(OWN).remove_file()).context("deleting the manager's user")?;
     reload(settings);
     Ok(())

@@ -16,8 +16,7 @@ use tokio::net::UnixStream;
 
 pub use holdfast_config::defaults::SOCKET;
 
-pub use self::driver::{Options, run};
-pub use self::manager_user::remove_user;
+pub use self::driver::{Options, remove, run};
 
 /// Returns the socket on which the running program tells its problem, next to that of the daemon.
 fn own_socket(daemon: &Path) -> PathBuf {

@@ -6,6 +6,7 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::SocketAddr;
 
+use holdfast_system::clock::boottime_ms;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -24,6 +25,7 @@ const PACKET_BYTES_MAX: u32 = 0xffff;
 const BUFFER_BYTES: usize = 16 << 20;
 /// One round reads at most this many messages, so that a flood does not starve Asterisk's.
 const BATCH_MAX: usize = 256;
+const WARN_EVERY_MS: u64 = 60_000;
 
 fn request(kind: u16, flags: i32, attributes: &[(i32, &[u8])]) -> Vec<u8> {
     let mut body = [[0, 0], NUMBER.to_be_bytes()].concat();
@@ -107,6 +109,7 @@ pub(crate) fn parse(mut bytes: &[u8]) -> Vec<Input> {
 pub(super) struct Netfilter {
     socket: AsyncFd<Socket>,
     buffer: Vec<u8>,
+    warns_from_ms: u64,
 }
 
 impl Netfilter {
@@ -150,7 +153,11 @@ impl Netfilter {
         socket.set_nonblocking(true)?;
         // SAFETY: the socket owns its descriptor, and nothing replaces it.
         let socket = unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?;
-        Ok(Self { socket, buffer })
+        Ok(Self {
+            socket,
+            buffer,
+            warns_from_ms: 0,
+        })
     }
 
     /// Waits for packets. Cancelling this loses none.
@@ -163,7 +170,10 @@ impl Netfilter {
                 Ok(Ok(length)) => inputs.extend(parse(&self.buffer[..length])),
                 // A lost BYE shows in Asterisk's events, and the numbers of requests continue after a gap.
                 Ok(Err(error)) if error.raw_os_error() == Some(libc::ENOBUFS) => {
-                    tracing::warn!("too many packets have arrived; a call that was just answered will not be kept");
+                    if boottime_ms() >= self.warns_from_ms {
+                        self.warns_from_ms = boottime_ms() + WARN_EVERY_MS;
+                        tracing::warn!("too many packets have arrived; a call that was just answered will not be kept");
+                    }
                 }
                 Ok(Err(error)) => return Err(error),
                 Err(_would_block) => break,

@@ -1,6 +1,9 @@
 //! The packet rules. They are in iptables' table `security`, which comes after a firewall's own rules and which
 //! firewalls leave alone. The loopback interface is exempt, because the rewritten packets reach Asterisk through it.
 //! One rule is in the table `raw`, which comes first, because a firewall may refuse packets to the marker's port.
+//!
+//! They are those of iptables-legacy, which nftables neither lists nor flushes. `nft` cannot load a match for a text, so
+//! a firewall that was saved together with these rules would be lost at the next boot.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +19,7 @@ const TRANSFERS: &str = "HOLDFAST-CALLS-REFER";
 const OUTWARD: &str = "HOLDFAST-CALLS-OUT";
 /// This is for packets that may have no space before their Call-ID.
 const COMPACT: &str = "HOLDFAST-CALLS-COMPACT";
-/// A longer wait for the lock of iptables-legacy would fail the program's probe.
+/// A longer wait for the lock would fail the program's probe.
 const WAIT: &str = "--wait=1";
 const CHAINS: [&str; 4] = [INWARD, COMPACT, TRANSFERS, OUTWARD];
 /// The kernel takes no longer pattern.
@@ -29,10 +32,8 @@ fn iptables(name: &str) -> Program {
 }
 
 pub(super) fn ensure_installed() -> Result<()> {
-    let found = iptables("iptables").arg("--version").output();
-    found
-        .map(drop)
-        .context("iptables does not run. Install the package iptables on each server")
+    let listed = Rules::all(false).iter().try_for_each(|rules| rules.list().map(drop));
+    listed.context("iptables-legacy does not work. Install the package iptables on each server")
 }
 
 /// Returns the match for a text anywhere in a packet. The faster algorithm `bm` would miss a text that a network card
@@ -123,7 +124,7 @@ impl Rules {
         [Table::Security, Table::Raw].map(|table| Self {
             table,
             is_ipv6,
-            program: if is_ipv6 { "ip6tables" } else { "iptables" },
+            program: if is_ipv6 { "ip6tables-legacy" } else { "iptables-legacy" },
             call_ids: BTreeSet::new(),
             listed: None,
         })

@@ -112,7 +112,6 @@ pub(crate) struct Dialog {
     /// Where Asterisk has last sent a message.
     pub(super) peer: SocketAddr,
     /// Asterisk sends its requests to the Contact, and has not replaced that with the far end's source address.
-    #[serde(default)]
     pub(super) follows_contact: bool,
     /// No request of Asterisk has had a higher number.
     pub(super) cseq: u32,

@@ -16,7 +16,6 @@ pub(crate) struct Watch {
     /// When it last answered.
     pub(super) unix_ms: u64,
     /// The number of its answered calls of which no dialog is known.
-    #[serde(default)]
     pub(super) unknown_calls: u32,
 }
 
@@ -53,7 +52,6 @@ pub(crate) struct Ledger {
     /// The entries by Call-ID. `None` removes one.
     pub(crate) entries: BTreeMap<String, Option<Entry>>,
     /// The UDP ports of Asterisk. A change lists those that it has opened or closed.
-    #[serde(default)]
     pub(crate) ports: BTreeSet<u16>,
 }
 

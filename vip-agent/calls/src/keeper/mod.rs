@@ -345,8 +345,11 @@ impl Keeper {
                 }
             }
             Purpose::Instance | Purpose::Stock => {}
-            Purpose::Ping(ports) => {
+            Purpose::Ping(mut ports) => {
                 self.watch.unix_ms = self.now_ms;
+                if self.may_have_strangers() {
+                    ports.extend(&self.stored.ports);
+                }
                 self.confirmed_ports = (!Mutation::PortsAreForgotten.is_on()).then_some(ports);
             }
             Purpose::Status { channel } => self.channels.take_answer(&channel, None, message, &mut self.manager),

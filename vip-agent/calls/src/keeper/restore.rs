@@ -169,6 +169,12 @@ impl Keeper {
         }
     }
 
+    /// Returns true while a party who has lost a call in the last restoration may still send to an old port.
+    pub(super) fn may_have_strangers(&self) -> bool {
+        let mut times_ms = self.entries.values().filter_map(|entry| entry.restores_unix_ms.first());
+        times_ms.any(|time_ms| self.now_ms.abs_diff(*time_ms) < SILENCE_MAX_MS)
+    }
+
     /// Returns the plan of an orphan, unless either party of its call has a reason to end.
     fn judge(&self, call_id: &String) -> Result<Plan, Reason> {
         let plan = self.entries[call_id].restorable(self.now_ms)?;

@@ -14,7 +14,7 @@ use crate::wire::{ami, sip};
 
 const TICK_MS: u64 = 50;
 const VIP: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1)), 5060);
-/// The party of a call on TCP sends its audio to this port of the first Asterisk, but pauses during the restoration.
+/// The party of a call on TCP sends its audio to this port of the first Asterisk, but pauses during each restoration.
 const STRANGERS_PORT: u16 = 10_002;
 
 /// The promise that was broken.
@@ -33,6 +33,7 @@ pub(super) struct World {
     /// The port of the transport on which Asterisk sends.
     pub(super) sip_port: u16,
     is_strangers_port_free: bool,
+    stranger_gives_up_ms: Option<u64>,
     node: u32,
     boots_at_ms: u64,
     keeper: Option<Keeper>,
@@ -59,6 +60,7 @@ impl World {
             effects_left: None,
             sip_port: VIP.port(),
             is_strangers_port_free: false,
+            stranger_gives_up_ms: None,
             node: 1,
             boots_at_ms: 0,
             keeper: None,
@@ -165,8 +167,9 @@ impl World {
         if effects.diverts_more && self.survives_effect() {
             self.diverted = wanted;
         }
-        if let Some(ports) = effects.reserved_ports.filter(|_| self.asterisk.instance == 2) {
-            self.is_strangers_port_free = !ports.contains(&STRANGERS_PORT);
+        if let Some(ports) = effects.reserved_ports {
+            let gives_up_ms = *self.stranger_gives_up_ms.get_or_insert(self.now_ms + 29_000);
+            self.is_strangers_port_free = self.now_ms < gives_up_ms && !ports.contains(&STRANGERS_PORT);
         }
         let passed = diverted
             .into_iter()

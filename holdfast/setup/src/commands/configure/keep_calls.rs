@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
-use holdfast_cluster::server::run;
 use holdfast_cluster::terminal::output::say;
 use holdfast_cluster::terminal::question;
 use holdfast_config::{defaults, text};
@@ -16,8 +15,7 @@ use crate::timers;
 /// Show or change whether Asterisk's calls go on after a failover, on the active node. A change restarts nothing
 ///
 /// `on` adds the unit `calls`, a user of Asterisk's manager interface, and packet rules. It covers the calls that begin
-/// afterwards. `off` removes all three. A call that has been restored then keeps its audio, but no longer passes on a
-/// hang-up.
+/// afterwards. `off` removes all three, and ends the calls that have been restored.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -67,16 +65,12 @@ impl KeepCalls {
                 "the change was not confirmed. Nothing was changed"
             );
         }
-        if is_on && !on {
-            // The program ends the calls that it has restored if it is stopped without its user.
-            calls::remove_user(&config)?;
-        }
         if on != is_on {
             let text = calls::switched(&config, &text::read(&config.file)?, on)?;
             ensure!(Apply::for_command(&config, text)?, "the change is not in effect");
         }
         if !on && calls::is_possible(&config.units) {
-            run(&calls::command(&config, "remove-user")?)?;
+            calls::remove(&config)?;
         }
         say(describe(on))?;
         let advised = timers::suitable(true, true);

@@ -203,10 +203,14 @@ impl Job {
             Action::StopHoldfast => leaving::halt_holdfast(config),
             Action::PlaceCopy => self.copy.install().and_then(|()| services::remove_drop_ins()),
             Action::StartHere => self.start_here(cx, config),
-            Action::StartAlone => self
-                .start_here(cx, config)
-                .and_then(|()| enable(cx, config, &self.addresses))
-                .and_then(|()| calls::remove_user(config)),
+            Action::StartAlone => {
+                self.start_here(cx, config)?;
+                enable(cx, config, &self.addresses)?;
+                if calls::is_on(&config.units) {
+                    calls::remove(config)?;
+                }
+                Ok(())
+            }
             _ => bail!("leaving has no action {action:?}"),
         }
     }

@@ -205,7 +205,12 @@ fn calls_go_on(machines: &Machines, phones: &Phones) {
     }
 
     // Neither the death of the program nor a reset of the firewall harms a call. Asterisk refreshes the trunk's sessions.
-    run("nft flush ruleset; sleep 7; iptables -t security -S | grep -c NFQUEUE");
+    run("iptables-legacy -t security -F; sleep 7; iptables-legacy -t security -S | grep -c NFQUEUE");
+    // A firewall that is saved now can be loaded, and that leaves the rules alone.
+    run(
+        "iptables -A INPUT -i lo -j ACCEPT; nft list ruleset >/root/saved; nft flush ruleset; nft -f /root/saved
+        iptables-legacy -t security -S | grep -c NFQUEUE",
+    );
     phones[107].command("resume");
     kept[4] = (203, 107);
     phones.wait_heard(&kept);
@@ -224,9 +229,10 @@ fn calls_go_on(machines: &Machines, phones: &Phones) {
     );
     run("iptables -D OUTPUT -p udp --dport 9 -j DROP");
     run("pkill -KILL --exact holdfast-calls; sleep 3; holdfast wait; holdfast clear");
-    // The rules outlast a restart of the program, and so do their counters.
+    // The calls, the rules and their counters outlast a restart of the program, even without the manager's user.
     run(
-        "count() { iptables -t security -vxL INPUT | awk '/HOLDFAST/ { print $1 }'; }
+        "count() { iptables-legacy -t security -vxL INPUT | awk '/HOLDFAST/ { print $1 }'; }
+        rm /etc/asterisk/manager.d/holdfast.conf
         before=$(count); holdfast pbx restart calls; holdfast wait; sleep 1; test $(count) -ge $before",
     );
     phones.wait_heard(&kept);
@@ -248,8 +254,15 @@ fn calls_go_on(machines: &Machines, phones: &Phones) {
         .for_each(|number| phones[number].hang_up());
     phones.wait_ended(&[101, 102, 103, 203]);
     // The last call ends with the program, which also removes a saved copy of its rules.
-    run("iptables-save -t security | iptables-restore --noflush");
-    run("holdfast config keep-calls off; test ! -e /etc/asterisk/manager.d/holdfast.conf");
+    assert_eq!(
+        run("stat --format '%U %a' /srv/holdfast/.holdfast-calls; ! grep secret /srv/holdfast/.holdfast-calls"),
+        "root 600"
+    );
+    run("iptables-legacy-save -t security | iptables-legacy-restore --noflush");
+    run(
+        "holdfast config keep-calls off; test ! -e /etc/asterisk/manager.d/holdfast.conf
+        test ! -e /srv/holdfast/.holdfast-calls; ! iptables-legacy-save | grep HOLDFAST",
+    );
     phones.wait_ended(&[105, 111]);
     wait_output(active(machines), CHANNELS, "0 active channels");
     let sizes = run(&format!(
@@ -280,12 +293,6 @@ fn calls_go_on(machines: &Machines, phones: &Phones) {
         matches!(outbound[..], [line] if line.starts_with(r#""sales, ""east""","101","201""#) && line.contains(first_id))
     );
     assert!(!records.contains(r#","s","#) && records.contains("first answered"));
-    assert_eq!(
-        run("stat --format '%U %a' /srv/holdfast/.holdfast-calls; ! grep secret /srv/holdfast/.holdfast-calls"),
-        "root 600"
-    );
-
-    wait_output(active(machines), "iptables-save | grep HOLDFAST || echo gone", "gone");
     ordinary::wait_ok(active(machines));
 }
 
@@ -330,9 +337,12 @@ fn many_calls_survive_and_status_reports_missing_rules() {
         wait_output(active(machines), OUTCOME, &format!("{count} calls kept, 0 ended"));
     }
     let node = active(machines);
-    sh(node, "mv /usr/sbin/iptables-restore /root; nft flush ruleset");
+    sh(
+        node,
+        "mv /usr/sbin/iptables-legacy-restore /root; iptables-legacy -t security -F",
+    );
     wait_output(node, "holdfast status || true", "unit calls: Calls would end");
-    sh(node, "mv /root/iptables-restore /usr/sbin");
+    sh(node, "mv /root/iptables-legacy-restore /usr/sbin");
     ordinary::wait_ok(node);
     calls.into_iter().for_each(|[caller, _]| caller.hang_up().unwrap());
     sh(
