@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds this tree and the binaries of a commit, and prints the directory of the latter. They are kept for later runs.
+# Builds this tree, and the binaries and the package of a commit. Prints the directory of those, which is kept for later runs.
 # Usage: build-commit.sh COMMIT
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -13,7 +13,7 @@ scripts/build.sh holdfast vip-agent holdfast-lab >&2
 
 output=$(basename "$programs")
 old=$CARGO_TARGET_DIR/commits/$commit/$output
-if [[ ! -d $old ]]; then
+if [[ ! -f $old/holdfast.deb ]]; then
     echo "build: building $commit" >&2
     # The work directory is outside the checkout, whose cargo configuration would otherwise apply.
     work=$(mktemp --directory --tmpdir=/var/tmp holdfast-commit-XXXXXX)
@@ -31,6 +31,8 @@ if [[ ! -d $old ]]; then
     cargo build --config quick.toml --profile "$profile" --locked --workspace --target-dir target \
         --bin={holdfast,vip-agent,holdfast-lab}
     cp "target/$output"/{holdfast,vip-agent,holdfast-lab} "$old.new"
+    scripts/package.sh "$old.new" "$old.new/holdfast.deb" >&2
+    rm --recursive --force "$old"
     mv "$old.new" "$old"
 fi
 echo "$old"

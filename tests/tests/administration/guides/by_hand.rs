@@ -4,12 +4,9 @@ use holdfast_tests::phones::{Account, Network};
 
 use super::*;
 
-/// Returns a command after checking that the page gives it.
 #[track_caller]
 fn written(command: &str) -> &str {
-    let page = fs::read_to_string("../docs/troubleshooting.md").unwrap();
-    assert!(page.contains(&format!("`{command}`")), "the page lacks `{command}`");
-    command
+    written_in("troubleshooting", command)
 }
 
 /// Returns the paths under this key in all units of the server's configuration.

@@ -21,6 +21,7 @@ mod portsip;
 mod processes;
 mod profiles;
 mod quick_start;
+mod releases;
 mod starts;
 mod stock_updates;
 mod updates;
@@ -28,6 +29,7 @@ mod used_files;
 mod year;
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use holdfast_tests::clock::wait_for;
@@ -73,6 +75,14 @@ fn blocks<const N: usize>(page: &str, heading: &str) -> [String; N] {
         .skip(1)
         .map(|rest| rest.split("```").next().unwrap().trim().to_owned());
     Vec::from_iter(blocks).try_into().unwrap()
+}
+
+/// Returns a command after checking that this page of the manual gives it.
+#[track_caller]
+fn written_in<'a>(page: &str, command: &'a str) -> &'a str {
+    let text = fs::read_to_string(format!("../docs/{page}.md")).unwrap();
+    assert!(text.contains(&format!("`{command}`")), "{page}.md lacks `{command}`");
+    command
 }
 
 #[track_caller]
@@ -179,11 +189,12 @@ impl<'a> Terminal<'a> {
 }
 
 fn install(machines: &Machines) -> &[Machine; 3] {
-    let ([command], directory) = (
-        blocks("install", "1. Install the package"),
-        tempfile::tempdir().unwrap(),
-    );
-    let package = super::package::package_in(directory.path());
+    let directory = tempfile::tempdir().unwrap();
+    install_package(machines, &super::package::package_in(directory.path()))
+}
+
+fn install_package<'a>(machines: &'a Machines, package: &Path) -> &'a [Machine; 3] {
+    let [command] = blocks("install", "1. Install the package");
     for machine in machines.all() {
         // The machines cannot download recommended packages, and nobody answers apt's question.
         write(
@@ -192,7 +203,7 @@ fn install(machines: &Machines) -> &[Machine; 3] {
             r#"APT::Install-Recommends "false"; APT::Get::Assume-Yes "true";"#,
         );
         write(machine, "/etc/systemd/system/pbx.service", PBX);
-        fs::copy(&package, machine.root().unwrap() + "/tmp/holdfast.deb").unwrap();
+        fs::copy(package, machine.root().unwrap() + "/tmp/holdfast.deb").unwrap();
         machine.try_run(&command).unwrap();
         assert_eq!(machine.unit_state("holdfast").unwrap(), "inactive");
     }

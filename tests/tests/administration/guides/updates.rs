@@ -1,12 +1,7 @@
 //! `holdfast config update` and `holdfast config timers` on a running site.
 
-use std::path::PathBuf;
-
 use super::ordinary::wait_ok;
 use super::*;
-use crate::common::skip::skip;
-
-const NEEDS_RELEASE: &str = "this test needs an earlier release (`make soak STEPS=upgrade`)";
 
 const PROFILE: &str = r#"
 mkdir /root/office; cd /root/office
@@ -143,101 +138,4 @@ fn a_site_follows_its_profile_and_keeps_its_own_edits() {
     sh(n1, "holdfast config timers 3s --yes");
     assert!(sh(n2, "holdfast config timers; holdfast config diff").contains("silent for 3s"));
     sh(active(&machines), "grep one /srv/faxes/fax");
-}
-
-/// Returns the programs of the release that `make soak STEPS=upgrade` has built.
-fn earlier_release() -> Option<PathBuf> {
-    std::env::var_os("HOLDFAST_UPGRADE_FROM").map(PathBuf::from)
-}
-
-fn install_earlier<'a>(machines: &'a Machines, programs: &std::path::Path) -> &'a [Machine; 3] {
-    let all = install(machines);
-    for machine in all {
-        for name in ["holdfast", "vip-agent"] {
-            fs::copy(
-                programs.join(name),
-                format!("{}/usr/bin/{name}", machine.root().unwrap()),
-            )
-            .unwrap();
-        }
-    }
-    all
-}
-
-/// Upgrades the package, and takes every difference that has no line of the site's with `own_word`.
-fn upgrade_and_update(machines: &Machines, own_word: &str) {
-    for machine in machines.all() {
-        // A site that was set up before 0.5.0 has no record of its profile.
-        sh(
-            machine,
-            "dpkg --install /tmp/holdfast.deb; rm -f /etc/holdfast/profile.json",
-        );
-    }
-    sh(&machines.all()[0], "holdfast cluster restart");
-    let node = active(machines);
-    let preview = sh(node, "holdfast config update --dry-run");
-    let mut questions: Vec<&str> = preview.split("You will be asked").collect();
-    questions.pop();
-    let answer = |question: &str| if question.contains(own_word) { "n\n" } else { "y\n" };
-    let answers: String = questions.into_iter().map(answer).collect();
-    assert_eq!(answers.matches('n').count(), 1);
-    Terminal::start(node, "holdfast config update --yes", &answers).finish(0);
-    assert!(sh(node, "holdfast config update").contains("There is nothing to take"));
-    wait_ok(node);
-    assert!(sh(node, "holdfast drill --yes").contains("The drill passed"));
-}
-
-#[test]
-fn an_asterisk_site_of_an_earlier_release_gets_the_present_profile() {
-    let Some(programs) = earlier_release() else {
-        return skip(NEEDS_RELEASE);
-    };
-    if skips_without_asterisk() {
-        return;
-    }
-    let machines = Machines::boot_with_asterisk(ADDRESSES, VIP).unwrap();
-    let [n1, n2, _] = install_earlier(&machines, &programs);
-    let [setup, migrate] = blocks("asterisk", "Set up");
-    set_up(&machines, &format!("{setup} --log-mib 256 --virtual-machines"), "");
-    for server in [n1, n2] {
-        write(server, "/etc/odbc.ini", asterisk::ODBC);
-    }
-    let site = include_str!("asterisk-site.sh");
-    sh(n1, &format!("ip address add {VIP}/24 dev eth0\n{site}"));
-    let began = holdfast_tests::clock::now();
-    sh(n1, &format!("{migrate} --yes"));
-    eprintln!("The earlier release's migration took {:?}.", began.elapsed());
-    sh(
-        n1,
-        "sed -i 's/^stop_timeout_ms = 60000/stop_timeout_ms = 77000/' /etc/holdfast/holdfast.toml; holdfast config apply",
-    );
-    upgrade_and_update(&machines, "77000");
-    sh(
-        n2,
-        "grep 77000 /etc/holdfast/holdfast.toml; systemctl cat asterisk | grep locks.sh; /etc/holdfast/asterisk/locks.sh check",
-    );
-    wait_phone(&machines);
-}
-
-#[test]
-fn a_kamailio_site_of_an_earlier_release_gets_the_present_profile() {
-    let Some(programs) = earlier_release() else {
-        return skip(NEEDS_RELEASE);
-    };
-    let machines = Machines::boot_with_pbx(ADDRESSES, VIP).unwrap();
-    install_earlier(&machines, &programs);
-    let [_, setup, _] = blocks("kamailio", "Setup");
-    set_up(&machines, &format!("{setup} --no-drill"), "");
-    sh(
-        active(&machines),
-        "sed -i s/RTP_PORT_MAX=39999/RTP_PORT_MAX=35555/ /etc/holdfast/kamailio/settings.sh; holdfast pbx sync --yes",
-    );
-    upgrade_and_update(&machines, "35555");
-    for machine in machines.all() {
-        sh(
-            machine,
-            "cd /etc/holdfast/kamailio; grep 35555 settings.sh; grep RECORD_CALLS=on settings.sh; cmp postgresql.sh /usr/share/holdfast/deploy/profiles/kamailio/postgresql.sh",
-        );
-    }
-    wait_phone(&machines);
 }
