@@ -95,6 +95,9 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     ordinary::wait_ok(n1);
     stock_updates::raise_nothing(n1, n2, "apache2 cron mariadb-server tftpd-hpa");
     assert!(!sh(n1, "holdfast events").contains("unit-local-data"));
+    // FreePBX's firewall misreads the warning about legacy tables.
+    sh(n1, "holdfast config keep-calls on --yes");
+    assert!(!wait_output(n1, "iptables-save 2>&1", "HOLDFAST-CALLS").contains("legacy"));
     sh(
         n1,
         "mysql -e 'CREATE DATABASE since'; holdfast leave --yes; apt purge holdfast; mysql -e 'USE since'",

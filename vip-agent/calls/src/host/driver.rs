@@ -79,6 +79,8 @@ struct Driver {
     families: BTreeSet<IpAddr>,
     reserved: Vec<UdpSocket>,
     actions: Option<mpsc::UnboundedSender<String>>,
+    /// The originations that wait for the rules, without which their INVITEs would leave unchanged.
+    postponed: Vec<Message>,
     problems: Problems,
     daemon: PathBuf,
     mount: PathBuf,
@@ -131,8 +133,8 @@ pub async fn run(options: Options, settings: &Path, daemon: &Path) -> Result<()>
 
 /// Undoes what `run` has done. Nobody could hang up a restored call afterwards, so this ends those calls.
 pub async fn remove(options: Options, settings: &Path, daemon: &Path) -> Result<()> {
-    // The user is added first and removed last.
-    if !manager_user::exists(settings)? {
+    // A server that has never kept calls may lack iptables.
+    if !manager_user::exists(settings)? && !LedgerFile::open(&options.mount)?.exists()? {
         return Ok(());
     }
     let stopped = async {
@@ -147,8 +149,8 @@ pub async fn remove(options: Options, settings: &Path, daemon: &Path) -> Result<
     if !driver.keeper.diverted().is_empty() {
         driver.end_restored_calls(settings).await?;
     }
-    driver.file.remove().context("removing the ledger")?;
     driver.remove_rules()?;
+    driver.file.remove().context("removing the ledger")?;
     manager_user::remove(settings)
 }
 
@@ -179,6 +181,7 @@ impl Driver {
             families,
             reserved: Vec::new(),
             actions: None,
+            postponed: Vec::new(),
             problems: Problems::default(),
             daemon: daemon.to_owned(),
             mount: options.mount,
@@ -215,6 +218,7 @@ impl Driver {
             News::Messages(messages) => inputs.extend(messages.into_iter().map(Input::Manager)),
             News::Disconnected => {
                 self.actions = None;
+                self.postponed.clear();
                 inputs.push(Input::Disconnected);
             }
             News::Failed(error) => {
@@ -259,7 +263,8 @@ impl Driver {
                 written.context("the ledger cannot be written"),
             );
         }
-        if diverts_more || boottime_ms() >= self.rules_checked_ms + CHECK_RULES_EVERY_MS {
+        let is_due = boottime_ms() >= self.rules_checked_ms + CHECK_RULES_EVERY_MS;
+        if diverts_more || is_due || !self.postponed.is_empty() {
             let ensured = self
                 .rules
                 .iter_mut()
@@ -271,8 +276,10 @@ impl Driver {
             self.rules_checked_ms = boottime_ms();
         }
         if self.problems.rules.is_some() {
-            // The INVITE would leave unchanged. The attempt runs out of time instead.
-            actions.retain(|action| action.get("Action") != "Originate");
+            let originations = actions.extract_if(.., |action| action.get("Action") == "Originate");
+            self.postponed.extend(originations);
+        } else {
+            actions.append(&mut self.postponed);
         }
         if let Some(ports) = reserved_ports {
             for any in &self.families {
@@ -303,6 +310,7 @@ impl Driver {
         if let Some(report) = report {
             // Each restored channel has its port now, and new calls may need the others.
             self.reserved.clear();
+            self.postponed.clear();
             tokio::spawn(record(self.daemon.clone(), report));
         }
         Ok(())

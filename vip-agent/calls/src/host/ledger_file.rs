@@ -37,6 +37,10 @@ impl LedgerFile {
         })
     }
 
+    pub(super) fn exists(&self) -> io::Result<bool> {
+        Ok(unless_missing(self.path.metadata())?.is_some())
+    }
+
     pub(super) fn read(&self) -> Result<Ledger> {
         let mut ledger = Ledger::default();
         let Some(mut file) = unless_missing(self.path.open_file(OFlags::RDONLY))? else {

@@ -105,7 +105,10 @@ async fn follow(mut stream: TcpStream, secret: &str, news: &mpsc::Sender<News>) 
                 }
                 let _ = news.send(News::Connected(actions)).await;
             }
-            let _ = news.send(News::Messages(messages)).await;
+            // The banner precedes the login.
+            if actions.is_none() {
+                let _ = news.send(News::Messages(messages)).await;
+            }
         }
     };
     let outcome = tokio::select! {

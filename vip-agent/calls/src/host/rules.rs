@@ -1,11 +1,9 @@
 //! The packet rules. They are in iptables' table `security`, which comes after a firewall's own rules and which
 //! firewalls leave alone. The loopback interface is exempt, because the rewritten packets reach Asterisk through it.
 //! One rule is in the table `raw`, which comes first, because a firewall may refuse packets to the marker's port.
-//!
-//! They are those of iptables-legacy, which nftables neither lists nor flushes. `nft` cannot load a match for a text, so
-//! a firewall that was saved together with these rules would be lost at the next boot.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -25,6 +23,17 @@ const CHAINS: [&str; 4] = [INWARD, COMPACT, TRANSFERS, OUTWARD];
 /// The kernel takes no longer pattern.
 const PATTERN_BYTES_MAX: usize = 127;
 
+/// Returns the variant of iptables that leaves the server's firewall intact.
+///
+/// `nft` lists the rules of iptables-nft but cannot load a match for a text, so a firewall that was saved together with
+/// them would be lost at the next boot. It does not see those of iptables-legacy. But while legacy tables exist,
+/// `iptables-save` prints a warning, which FreePBX's firewall takes for a part of a rule.
+fn program(is_ipv6: bool) -> String {
+    let family = if is_ipv6 { "ip6tables" } else { "iptables" };
+    let has_freepbx = Path::new("/etc/freepbx.conf").exists();
+    format!("{family}{}", if has_freepbx { "" } else { "-legacy" })
+}
+
 fn iptables(name: &str) -> Program {
     let mut program = Program::new(name, Limit::Total(Duration::from_secs(10)));
     program.env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
@@ -33,7 +42,7 @@ fn iptables(name: &str) -> Program {
 
 pub(super) fn ensure_installed() -> Result<()> {
     let listed = Rules::all(false).iter().try_for_each(|rules| rules.list().map(drop));
-    listed.context("iptables-legacy does not work. Install the package iptables on each server")
+    listed.context("iptables does not work. Install the package iptables on each server")
 }
 
 /// Returns the match for a text anywhere in a packet. The faster algorithm `bm` would miss a text that a network card
@@ -113,7 +122,7 @@ fn in_transfer(call_id: &str) -> String {
 pub(super) struct Rules {
     table: Table,
     is_ipv6: bool,
-    program: &'static str,
+    program: String,
     call_ids: BTreeSet<String>,
     /// How iptables has listed the rules after their installation.
     listed: Option<String>,
@@ -124,7 +133,7 @@ impl Rules {
         [Table::Security, Table::Raw].map(|table| Self {
             table,
             is_ipv6,
-            program: if is_ipv6 { "ip6tables-legacy" } else { "iptables-legacy" },
+            program: program(is_ipv6),
             call_ids: BTreeSet::new(),
             listed: None,
         })
@@ -135,7 +144,7 @@ impl Rules {
     }
 
     fn list(&self) -> Result<String> {
-        let all = iptables(self.program)
+        let all = iptables(&self.program)
             .args([WAIT, "--table", self.table_name(), "--list-rules"])
             .output()?;
         Ok(all

@@ -23,7 +23,8 @@ pub(super) const CALL_RECORD: [&str; 6] = [
     "CDR(outbound_cnum)",
 ];
 /// Functions are not among these, because Asterisk would evaluate them while it locks the channel, and may deadlock.
-const VARIABLES: &str = "MIXMONITOR_FILENAME,TRANSFER_CONTEXT,QUEUE_PRIO,SIPCALLID,EXTTOCALL,HOLDFAST_NEXT";
+const VARIABLES: &str =
+    "MIXMONITOR_FILENAME,TRANSFER_CONTEXT,QUEUE_PRIO,SIPCALLID,EXTTOCALL,HOLDFAST_NEXT,HOLDFAST_RELAYS";
 const STATUS_KEYS: [&str; 15] = [
     "AccountCode",
     "Application",

@@ -201,18 +201,44 @@ impl Dialog {
 /// An INVITE by its Call-ID, the tag in its From, and whether Asterisk has sent it.
 type InviteKey = (String, String, bool);
 
-/// The INVITEs that have no final response yet, each with what its response will not repeat. That is the origin of
-/// one that Asterisk has sent, and the Contact of any other.
+/// What the final response to an INVITE may not repeat.
+struct Invite {
+    contact: String,
+    /// These are as in `Dialog`. Provisional responses, PRACK and UPDATE can change them before the answer.
+    origin: String,
+    media: Media,
+}
+
+/// The INVITEs that have no final response yet.
 #[derive(Default)]
 pub(super) struct Invites {
-    recent: BTreeMap<InviteKey, String>,
-    older: BTreeMap<InviteKey, String>,
+    recent: BTreeMap<InviteKey, Invite>,
+    older: BTreeMap<InviteKey, Invite>,
 }
 
 impl Invites {
+    fn observe_session(&mut self, packet: &Packet) {
+        let message = &packet.message;
+        let Some(origin) = sdp::value(&message.body, "o=").filter(|origin| origin.len() <= INVITE_BYTES_MAX) else {
+            return;
+        };
+        for (sender, is_from_here) in [(packet.local(), true), (packet.remote(), false)] {
+            let key = (message.call_id().to_owned(), tag(sender).to_owned(), is_from_here);
+            let Some(invite) = self.recent.get_mut(&key).or(self.older.get_mut(&key)) else {
+                continue;
+            };
+            if packet.direction == Direction::Outward {
+                invite.origin = origin.to_owned();
+            }
+            if matches!(message.code(), Some(..300)) {
+                invite.media = sdp::media(&message.body).unwrap_or(invite.media);
+            }
+        }
+    }
+
     /// Learns from a message that belongs to no known dialog. Returns the dialog that it establishes, if any.
     pub(super) fn observe(&mut self, packet: &Packet, now_ms: u64) -> Option<Dialog> {
-        let message = Some(&packet.message).filter(|message| message.method == "INVITE")?;
+        let message = &packet.message;
         let is_from_here = packet.is_from_here();
         let key = (
             message.call_id().to_owned(),
@@ -220,22 +246,26 @@ impl Invites {
             is_from_here,
         );
         let contact = uri(message.header("Contact"));
-        let Some(code) = message.code() else {
-            let origin = sdp::value(&message.body, "o=").unwrap_or_default();
-            let kept = if is_from_here { origin } else { contact };
-            if tag(message.header("To")).is_empty() && key.0.len() + key.1.len() + kept.len() <= INVITE_BYTES_MAX {
-                if self.recent.len() >= INVITES_MAX {
-                    self.older = std::mem::take(&mut self.recent);
-                }
-                self.recent.insert(key, kept.to_owned());
+        let is_first = message.method == "INVITE" && message.code().is_none() && tag(message.header("To")).is_empty();
+        if is_first && key.0.len() + key.1.len() + contact.len() <= INVITE_BYTES_MAX {
+            if self.recent.len() >= INVITES_MAX {
+                self.older = std::mem::take(&mut self.recent);
             }
-            return None;
-        };
+            // A repetition must not undo what has followed the INVITE.
+            let invite = self.recent.entry(key.clone()).or_insert(Invite {
+                contact: String::new(),
+                origin: String::new(),
+                media: Media::Audio,
+            });
+            invite.contact = contact.to_owned();
+        }
+        self.observe_session(packet);
+        let code = message.code().filter(|_| message.method == "INVITE")?;
         // A challenge may be repeated after the next INVITE, which must stay known.
         if code < 200 || code == 401 || code == 407 {
             return None;
         }
-        let kept = self
+        let invite = self
             .recent
             .remove(&key)
             .or(self.older.remove(&key))
@@ -250,17 +280,16 @@ impl Invites {
             peer: packet.peer,
             follows_contact: false,
             cseq: FIRST_CSEQ_MAX,
-            origin: String::new(),
-            media: Media::Audio,
+            origin: invite.origin,
+            media: invite.media,
             is_closing: false,
             answered_unix_ms: now_ms,
         };
         if is_from_here {
             dialog.routes.reverse();
             dialog.cseq = message.cseq;
-            dialog.origin = kept;
         } else {
-            dialog.target = kept;
+            dialog.target = invite.contact;
         }
         dialog.observe(packet);
         Some(dialog)
@@ -269,6 +298,60 @@ impl Invites {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
+    /// Returns the dialog of an INVITE from `a` to `b`. Each step has a direction, a code or 0, a method and a session.
+    fn dialog_after(steps: &[(Direction, u16, &str, &str)]) -> Dialog {
+        let mut invites = Invites::default();
+        let mut dialog = None;
+        for (number, &(direction, code, method, session)) in steps.iter().enumerate() {
+            let mut message = Message::request(method, "sip:b", 1);
+            let mut parties = ["<sip:a>;tag=a", if number == 0 { "<sip:b>" } else { "<sip:b>;tag=b" }];
+            if (direction == steps[0].0) != (code == 0) {
+                parties.reverse();
+            }
+            message.add("Call-ID", "1");
+            message.add("From", parties[0]);
+            message.add("To", parties[1]);
+            if code > 0 {
+                message = message.response(code, "Reason");
+            }
+            if let Some((origin, profile)) = session.split_once(' ') {
+                message.body = format!("v=0\r\no={origin}\r\nm=audio 4 RTP/{profile} 0\r\n").into_bytes();
+            }
+            let [here, peer] = [SocketAddr::from(([10, 0, 0, 7], 5060)); 2];
+            dialog = invites.observe(
+                &Packet {
+                    message,
+                    direction,
+                    here,
+                    peer,
+                },
+                0,
+            );
+        }
+        dialog.unwrap()
+    }
+
+    #[test]
+    fn a_session_that_is_settled_before_the_answer_is_known() {
+        use Direction::{Inward, Outward};
+        let reliable = dialog_after(&[
+            (Inward, 0, "INVITE", "theirs SAVP"),
+            (Outward, 183, "INVITE", "ours SAVP"),
+            (Inward, 0, "INVITE", "theirs SAVP"),
+            (Outward, 200, "INVITE", ""),
+        ]);
+        assert_eq!((&*reliable.origin, reliable.media), ("ours", Media::Encrypted));
+        let updated = dialog_after(&[
+            (Outward, 0, "INVITE", "first AVP"),
+            (Inward, 0, "UPDATE", "theirs AVP"),
+            (Outward, 200, "UPDATE", "second AVP"),
+            (Inward, 200, "INVITE", "theirs AVP"),
+        ]);
+        assert_eq!((&*updated.origin, updated.media), ("second", Media::Audio));
+    }
+
     #[test]
     fn a_request_goes_to_the_port_of_the_contact_only_where_that_of_asterisk_would() {
         let ledger = include_str!("../../../../tests/fixtures/records/calls-1")

@@ -131,6 +131,11 @@ pub(super) fn plan(
     };
     if goal.partner().is_none() || matches!(goal, Goal::Dial(_)) {
         variables.extend(CALL_RECORD.map(|name| (name, own.fact(name).to_owned())));
+        // Local channels prevent direct media, and the parties may not reach each other. A change of the volume
+        // prevents it too.
+        if chain.len() > 2 || !own.fact("HOLDFAST_RELAYS").is_empty() {
+            variables.extend([("VOLUME(TX)", "0".to_owned()), ("HOLDFAST_RELAYS", "1".to_owned())]);
+        }
         // A transfer through DTMF would otherwise look for its target in the context of the restored call.
         if own.fact("TRANSFER_CONTEXT").is_empty() && own.fact(FEATURES).contains('T') {
             variables.push(("TRANSFER_CONTEXT", own.first_context.clone()));

@@ -222,10 +222,14 @@ fn calls_go_on(machines: &Machines, phones: &Phones) {
     // A firewall refuses the packets to the marker's port.
     run("iptables -A OUTPUT -p udp --dport 9 -j DROP");
     pause(Duration::from_secs(50));
-    survive(
-        "restart",
-        Box::new(|| drop(run("holdfast pbx restart asterisk"))),
-        &kept,
+    // Another program keeps the rules from being changed for a while.
+    let restart = "flock /run/xtables.lock sleep 8 & holdfast pbx restart asterisk; wait";
+    survive("restart", Box::new(|| drop(run(restart))), &kept);
+    // The call that has lost its Local channels is still kept from direct media.
+    run(
+        "for channel in $(asterisk -rx 'core show channels concise' | cut -d! -f1); do
+            asterisk -rx \"dialplan show chanvar $channel\"
+        done | grep -c HOLDFAST_RELAYS=1 | grep -x 1",
     );
     run("iptables -D OUTPUT -p udp --dport 9 -j DROP");
     run("pkill -KILL --exact holdfast-calls; sleep 3; holdfast wait; holdfast clear");
