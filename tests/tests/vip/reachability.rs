@@ -337,16 +337,39 @@ fn add_container(lab: &Lab, node: &Node) {
 
 /// Waits until a new flow from the container arrives at this address of the client with the expected source.
 fn wait_source(lab: &Lab, to: impl Into<IpAddr>, expected: impl Into<IpAddr>) {
+    wait_source_of(lab, "phones", to, expected);
+}
+
+fn wait_source_of(lab: &Lab, sender: &str, to: impl Into<IpAddr>, expected: impl Into<IpAddr>) {
     let (to, expected) = (to.into(), expected.into());
     let seen = wait_for("the source address", PATIENCE, || {
         let trunk = lab.client_netns().run(|| Ok(UdpSocket::bind((to, 0))?))?;
         trunk.set_read_timeout(Some(seconds(1)))?;
-        netns(lab, "phones")
+        netns(lab, sender)
             .run(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?
             .send_to(b"x", trunk.local_addr()?)?;
         Ok(trunk.recv_from(&mut [0]).ok().filter(|(_, from)| from.ip() == expected))
     });
     seen.unwrap_or_else(|error| panic!("{error:#} {expected}\n{}", lab.log_tails(20)));
+}
+
+#[test]
+fn the_pbx_sends_from_the_vip_behind_a_firewall_that_masquerades_everything() {
+    let lab = lab(LabOptions::default());
+    let (active, client) = (ready(&lab), lab.id().address("client"));
+    let standby = lab.others(active.name())[0];
+    let firewall = "nft 'table inet wall { chain out { type nat hook postrouting priority srcnat; masquerade; }; }'";
+    for node in [&active, standby] {
+        sh(
+            &lab,
+            node.name(),
+            &format!("! nft list table ip holdfast && {firewall}"),
+        );
+    }
+    wait_source_of(&lab, active.name(), client, lab.vip());
+    wait_source_of(&lab, standby.name(), client, lab.id().address(standby.name()));
+    holdfast(&active, &["switchover", "--to", standby.name()]);
+    wait_source_of(&lab, standby.name(), client, lab.vip());
 }
 
 #[test]

@@ -506,8 +506,8 @@ catalog! {
         }
     }
     VipContainerSource = "vip-container-source", Vip, Alarm {
-        text: "Containers on a bridge network send from the node's address, because `nft` failed.",
-        advice: "Install `nftables` on every node, or use `network_mode: host`.",
+        text: "NAT may give the PBX or its containers the node's address, because `nft` failed.",
+        advice: "Install `nftables` on every node.",
     }
     VipNetworkSilent = "vip-network-silent", Vip, Alarm {
         text: "A standby has a link but no longer receives the other nodes' probes. It takes over only if no other \

@@ -137,8 +137,7 @@ impl Reach {
         }
         self.judge_routes(now, &mut verdict);
         if let Some(why) = self.container_source_error.as_ref().filter(|_| self.is_active()) {
-            let what =
-                format!("containers on a bridge network send from this node's address instead of the VIP: {why}");
+            let what = format!("NAT may give the PBX or its containers this node's address instead of the VIP: {why}");
             verdict.add(Kind::VipContainerSource, "", what);
         }
         verdict

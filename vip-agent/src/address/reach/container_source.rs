@@ -1,9 +1,9 @@
-//! Gives the IPv4 traffic of containers on a bridge network the VIP as its source.
+//! Keeps the VIP as the source of IPv4 traffic that would be masqueraded: that of containers on a bridge network, and the
+//! PBX's own behind a firewall such as FreePBX's.
 //!
-//! Masquerading ignores a route's source address, so an nftables rule translates that traffic first. The rule matches
-//! the realm of the VIP's routes, a tag that nftables calls `rt classid`. The kernel deletes those routes with the VIP.
-//! The rule therefore has no effect on a node without the VIP, even if the agent is dead, and can stay in place on
-//! every node.
+//! Masquerading takes the node's address, so nftables rules translate that traffic first. They match the realm of the
+//! VIP's routes, a tag that nftables calls `rt classid`. The kernel deletes those routes with the VIP. The rules
+//! therefore have no effect on a node without the VIP, even if the agent is dead, and can stay in place on every node.
 
 use std::time::Duration;
 
@@ -26,12 +26,13 @@ pub(super) struct ContainerSource {
 }
 
 impl ContainerSource {
-    /// Loads the rules if they are needed and missing. Returns why running containers have to do without them.
+    /// Loads the rules if they are needed and missing. Returns why the PBX has to do without them.
     pub(super) async fn repair(&mut self, survey: &Survey) -> Option<String> {
-        // A NAT rule turns on connection tracking, which a machine without containers should not pay for.
         let forwards = || std::fs::read("/proc/sys/net/ipv4/ip_forward").is_ok_and(|setting| setting != b"0\n");
-        let rules = rules(survey);
-        if rules.is_empty() || survey.container_interfaces.is_empty() || !forwards() {
+        let has_containers = !survey.container_interfaces.is_empty() && forwards();
+        let rules = rules(survey, has_containers);
+        // A NAT rule turns on connection tracking, which other machines should not pay for.
+        if rules.is_empty() || !(has_containers || has_other_nat()) {
             return None;
         }
         self.skip = self.skip.saturating_sub(1);
@@ -47,14 +48,15 @@ impl ContainerSource {
             self.rules = rules;
             self.error = loaded.err().map(|error| error.sentence());
         }
-        self.error
-            .clone()
-            .filter(|_| survey.container_interfaces.iter().any(|interface| interface.has_link))
+        // Docker has NAT rules also while no container needs them.
+        let is_needed = !has_containers || survey.container_interfaces.iter().any(|interface| interface.has_link);
+        self.error.clone().filter(|_| is_needed)
     }
 }
 
-/// Returns a rule for each IPv4 VIP. It matches what arrives on a bridge or veth interface that is not a VIP's own.
-fn rules(survey: &Survey) -> Vec<String> {
+/// Returns the rules for each IPv4 VIP. That for containers matches what arrives on a bridge or veth interface that is
+/// not a VIP's own.
+fn rules(survey: &Survey, has_containers: bool) -> Vec<String> {
     let others: String = survey
         .vip_interfaces
         .iter()
@@ -66,13 +68,31 @@ fn rules(survey: &Survey) -> Vec<String> {
         .iter()
         .enumerate()
         .filter(|(_, (vip, _))| vip.is_ipv4());
-    vips.map(|(position, (vip, _))| {
-        format!(
-            r#"meta iifkind {{ "bridge", "veth" }} {others}rt classid {} snat to {vip};"#,
-            realm(position)
-        )
-    })
-    .collect()
+    let mut rules = Vec::new();
+    for (position, (vip, _)) in vips {
+        rules.push(format!("ip saddr {vip} rt classid != 0 snat to {vip};"));
+        if has_containers {
+            let realm = realm(position);
+            rules.push(format!(
+                r#"meta iifkind {{ "bridge", "veth" }} {others}rt classid {realm} snat to {vip};"#
+            ));
+        }
+    }
+    rules
+}
+
+/// Returns true if another program has a NAT chain, in nftables or in iptables-legacy.
+fn has_other_nat() -> bool {
+    const GET_CHAIN: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_GETCHAIN) as u16;
+    const NFTA_CHAIN_TYPE: u16 = 7;
+    let is_nat = [&8_u16.to_ne_bytes()[..], &NFTA_CHAIN_TYPE.to_ne_bytes(), b"nat\0"].concat();
+    let has = |chain: &[u8], bytes: &[u8]| chain.windows(bytes.len()).any(|window| window == bytes);
+    let mut is_found = false;
+    // This fails only if the kernel has no nftables, and then no rule could be loaded either.
+    let _ = dump(libc::NETLINK_NETFILTER, GET_CHAIN, &[0; 4], |chain| {
+        is_found |= has(chain, &is_nat) && !has(chain, TABLE.as_bytes());
+    });
+    is_found || std::fs::read("/proc/net/ip_tables_names").is_ok_and(|names| has(&names, b"nat\n"))
 }
 
 /// Returns the number of rules in the table. It asks the kernel directly, because starting `nft` every second would be

@@ -262,7 +262,7 @@ impl Checker {
         updated.inspect_err(|error| warn!("{}", error.sentence())).is_ok()
     }
 
-    /// Surveys the routes and interfaces after each change of the network, and keeps the containers' NAT rules loaded.
+    /// Surveys the routes and interfaces after each change of the network, and keeps the NAT rules loaded.
     async fn watch_network(self: Arc<Self>, sockets: Vec<Netlink>) {
         let mut containers = ContainerSource::default();
         let mut reported = None;
@@ -280,18 +280,13 @@ impl Checker {
             self.gateways.follow(&survey);
             self.vip_interfaces.send_replace(survey.vip_interfaces.clone());
             let _ = self.inputs.send(Input::Routes(survey.routes.clone()));
-            let every = if is_complete && survey.container_interfaces.is_empty() {
-                Duration::MAX
-            } else {
-                REPAIR_EVERY
-            };
             loop {
                 let error = containers.repair(&survey).await;
                 if error != reported {
                     reported.clone_from(&error);
                     let _ = self.inputs.send(Input::ContainerSource(error));
                 }
-                if timeout(every, self.network_changed.notified()).await.is_ok() || !is_complete {
+                if timeout(REPAIR_EVERY, self.network_changed.notified()).await.is_ok() || !is_complete {
                     break;
                 }
             }
