@@ -99,6 +99,8 @@ fn an_asterisk_site_of_an_earlier_release_is_upgraded_and_downgraded() {
     set_up(machines, &format!("{setup} --log-mib 256 --virtual-machines"), "");
     for server in [n1, n2] {
         write(server, "/etc/odbc.ini", asterisk::ODBC);
+        // The package recommends `attr`, which the machines cannot download.
+        fs::copy("/usr/bin/setfattr", server.root().unwrap() + "/usr/bin/setfattr").unwrap();
     }
     let site = include_str!("asterisk-site.sh");
     sh(n1, &format!("ip address add {VIP}/24 dev eth0\n{site}"));

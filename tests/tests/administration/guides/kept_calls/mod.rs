@@ -227,8 +227,8 @@ fn calls_go_on(machines: &Machines, phones: &Phones) {
     survive("restart", Box::new(|| drop(run(restart))), &kept);
     // The call that has lost its Local channels is still kept from direct media.
     run(
-        "for channel in $(asterisk -rx 'core show channels concise' | cut -d! -f1); do
-            asterisk -rx \"dialplan show chanvar $channel\"
+        "asterisk -rx 'core show channels concise' | cut -d! -f1 | while read -r channel; do
+            asterisk -rx \"dialplan show chanvar \\\"$channel\\\"\"
         done | grep -c HOLDFAST_RELAYS=1 | grep -x 1",
     );
     run("iptables -D OUTPUT -p udp --dport 9 -j DROP");
