@@ -50,6 +50,22 @@ pub struct Options {
     vips: String,
 }
 
+impl Options {
+    /// Returns the unspecified address of each family that has a VIP.
+    fn families(&self) -> BTreeSet<IpAddr> {
+        let any = |vip: &str| match vip.contains(':') {
+            true => IpAddr::from([0_u16; 8]),
+            false => IpAddr::from([0_u8; 4]),
+        };
+        self.vips.split(' ').map(any).collect()
+    }
+
+    fn rules(&self) -> Vec<Rules> {
+        let families = self.families().into_iter();
+        families.flat_map(|any| Rules::all(any.is_ipv6())).collect()
+    }
+}
+
 /// What keeps the program from its work. Each text continues the sentence "Calls would end, because".
 #[derive(Default)]
 struct Problems {
@@ -75,7 +91,6 @@ struct Driver {
     rules: Vec<Rules>,
     rules_checked_ms: u64,
     ports_listed_ms: u64,
-    /// The unspecified address of each family that has a VIP.
     families: BTreeSet<IpAddr>,
     reserved: Vec<UdpSocket>,
     actions: Option<mpsc::UnboundedSender<String>>,
@@ -97,7 +112,7 @@ pub async fn run(options: Options, settings: &Path, daemon: &Path) -> Result<()>
         },
     )?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let mut driver = Driver::open(options, daemon)?;
+    let mut driver = Driver::open(&options, daemon)?;
     let socket = super::own_socket(daemon);
     unless_missing(RootedPath::entry(&socket)?.remove_file())?;
     let listener = UnixListener::bind(&socket).context("listening for probes")?;
@@ -133,8 +148,10 @@ pub async fn run(options: Options, settings: &Path, daemon: &Path) -> Result<()>
 
 /// Undoes what `run` has done. Nobody could hang up a restored call afterwards, so this ends those calls.
 pub async fn remove(options: Options, settings: &Path, daemon: &Path) -> Result<()> {
+    // After `holdfast leave`, the mount is gone.
+    let ledger = unless_missing(LedgerFile::open_existing(&options.mount)).context("looking for the ledger")?;
     // A server that has never kept calls may lack iptables.
-    if !manager_user::exists(settings)? && !LedgerFile::open(&options.mount)?.exists()? {
+    if ledger.is_none() && !manager_user::exists(settings)? {
         return Ok(());
     }
     let stopped = async {
@@ -145,17 +162,18 @@ pub async fn remove(options: Options, settings: &Path, daemon: &Path) -> Result<
     timeout(STOPPED_WITHIN, stopped)
         .await
         .context("holdfast-calls still runs. Run `holdfast config keep-calls off`")?;
-    let mut driver = Driver::open(options, daemon)?;
-    if !driver.keeper.diverted().is_empty() {
-        driver.end_restored_calls(settings).await?;
+    if ledger.is_some() {
+        Driver::open(&options, daemon)?.end_restored_calls(settings).await?;
     }
-    driver.remove_rules()?;
-    driver.file.remove().context("removing the ledger")?;
+    remove_rules(&options.rules())?;
+    if let Some(ledger) = ledger {
+        ledger.remove().context("removing the ledger")?;
+    }
     manager_user::remove(settings)
 }
 
 impl Driver {
-    fn open(options: Options, daemon: &Path) -> Result<Self> {
+    fn open(options: &Options, daemon: &Path) -> Result<Self> {
         // Only one process can open this, so it also guards the ledger and the socket.
         let netfilter = Netfilter::open().context("opening NFLOG and NFQUEUE")?;
         let file = LedgerFile::open(&options.mount).context("opening the mount")?;
@@ -163,33 +181,28 @@ impl Driver {
             warn!("ignoring the ledger, whose calls will get no BYE: {error:#}");
             Ledger::default()
         });
-        let any = |vip: &str| -> IpAddr {
-            if vip.contains(':') {
-                [0_u16; 8].into()
-            } else {
-                [0_u8; 4].into()
-            }
-        };
-        let families = BTreeSet::from_iter(options.vips.split(' ').map(any));
         Ok(Self {
             keeper: Keeper::new(ledger, &options.node, rand::random(), unix_ms()),
             file,
             netfilter,
-            rules: families.iter().flat_map(|any| Rules::all(any.is_ipv6())).collect(),
+            rules: options.rules(),
             rules_checked_ms: 0,
             ports_listed_ms: 0,
-            families,
+            families: options.families(),
             reserved: Vec::new(),
             actions: None,
             postponed: Vec::new(),
             problems: Problems::default(),
             daemon: daemon.to_owned(),
-            mount: options.mount,
+            mount: options.mount.clone(),
         })
     }
 
     /// The keeper gets none of Asterisk's messages here, so it restores nothing.
-    async fn end_restored_calls(&mut self, settings: &Path) -> Result<()> {
+    async fn end_restored_calls(mut self, settings: &Path) -> Result<()> {
+        if self.keeper.diverted().is_empty() {
+            return Ok(());
+        }
         let (sender, mut news) = mpsc::channel(1024);
         let link = tokio::spawn(manager_link::run(settings.to_owned(), sender));
         if let Some(News::Connected(actions)) = news.recv().await {
@@ -324,15 +337,13 @@ impl Driver {
                 return Ok(());
             }
         }
-        self.remove_rules()
+        remove_rules(&self.rules)
     }
+}
 
-    fn remove_rules(&self) -> Result<()> {
-        self.rules
-            .iter()
-            .try_for_each(Rules::remove)
-            .context("removing the packet rules")
-    }
+fn remove_rules(rules: &[Rules]) -> Result<()> {
+    let removed = rules.iter().try_for_each(Rules::remove);
+    removed.context("removing the packet rules")
 }
 
 /// Adds the outcome to the cluster's events.

@@ -37,8 +37,9 @@ impl LedgerFile {
         })
     }
 
-    pub(super) fn exists(&self) -> io::Result<bool> {
-        Ok(unless_missing(self.path.metadata())?.is_some())
+    pub(super) fn open_existing(mount: &Path) -> io::Result<Self> {
+        let file = Self::open(mount)?;
+        file.path.metadata().map(|_| file)
     }
 
     pub(super) fn read(&self) -> Result<Ledger> {
