@@ -1,8 +1,9 @@
 //! Times the operator's commands on a small site and on one of ten times the size.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Write as _;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 
@@ -47,7 +48,10 @@ fn fill(source: &Path, count: usize) -> Result<()> {
             number * 7919 % 9_999_991,
             number % 40
         );
-        fs::write(directory.join(name), &audio[..number * 7919 % audio.len()])?;
+        let mut file = File::create(directory.join(name))?;
+        file.write_all(&audio[..number * 7919 % audio.len()])?;
+        // An import takes a file that has just been written for one that is still changing.
+        file.set_modified(UNIX_EPOCH + Duration::from_secs(1_750_000_000 + 60 * number as u64))?;
     }
     Ok(())
 }
