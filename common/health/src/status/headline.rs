@@ -126,6 +126,11 @@ fn describe_outage(cluster: &Cluster<'_>) -> String {
     if let Some(node) = cluster.isolated() {
         return format!("{} does not serve, and reaches no other node", node.name);
     }
+    // The peers' last reports count as current for a little longer than the lease lasts.
+    let has_lost_lease = |node: &&Node<'_>| node.role == Role::Suspended && node.status.lease_left_ms == 0;
+    if let Some(node) = cluster.asked().filter(has_lost_lease) {
+        return format!("{} does not serve, and has lost its lease", node.name);
+    }
     if let Some(name) = starting_node(cluster) {
         return format!("{NO_SERVICE} while {name} starts the PBX");
     }

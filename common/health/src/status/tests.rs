@@ -623,6 +623,18 @@ fn a_claim_of_an_earlier_term_conflicts_only_if_it_is_newer_than_the_present_lea
 }
 
 #[test]
+fn a_node_that_has_just_lost_its_lease_does_not_claim_that_nobody_serves() {
+    let mut scene = Scene::asked_on("n1");
+    scene.node("n1").set_role(Role::Suspended);
+    scene.node("n1").lease_left_ms = 0;
+    let summary = scene.gives(Health::Critical, &[Kind::LeaseExpired.id()]).summary;
+    assert!(
+        summary.contains("n1 does not serve, and has lost its lease"),
+        "{summary}"
+    );
+}
+
+#[test]
 fn a_drill_is_planned_work_but_other_faults_meanwhile_are_not() {
     let mut scene = Scene::asked_on("n2");
     scene.node("n1").role = Role::Suspended.into();
