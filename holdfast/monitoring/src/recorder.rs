@@ -67,6 +67,7 @@ pub(super) async fn run(monitor: &Monitor) {
             &monitor.journal,
             &cluster,
             snapshot.at_ms,
+            monitor.lease,
         ));
         for draft in drafts {
             monitor.record(draft);

@@ -220,6 +220,14 @@ fn the_page_says_only_what_its_node_knows() {
         document.querySelector('#failovers .calls').innerText
     }";
     assert_eq!(browser.evaluate(calls), "2 calls kept, 1 ended");
+    let incident = "{
+        const move = lists.failovers.events.findLast(event => event.failover);
+        showOutages([move, { kind: 'outage', unix_ms: move.unix_ms + 900, duration_ms: 179000, message: 'down' }]);
+        `${byId('failovers').children.length} row of ${length(179000)}`
+    }";
+    assert_eq!(browser.evaluate(incident), "1 row of 2 min 59 s");
+    let frozen = "document.dispatchEvent(new Event('freeze')); document.title.split(' ')[0]";
+    assert_eq!(browser.evaluate(frozen), "Unknown");
 
     std::fs::write(watcher.dir().join("web.token"), "another-token-0123456789").unwrap();
     browser.wait_text("#stale", "The password was refused");

@@ -17,8 +17,10 @@ pub(crate) fn load(store: &Path) -> Tracker {
     let mut tracker = Tracker::default();
     let modified = store.join(NAME).metadata().and_then(|file| file.modified());
     let served = modified.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    if let Some(age_ms) = served.and_then(|served| unix_ms().checked_sub(served.as_millis() as u64)) {
-        tracker.hear(age_ms, boottime_ms());
+    match served.map(|served| unix_ms().checked_sub(served.as_millis() as u64)) {
+        Some(Some(age_ms)) => tracker.hear(age_ms, boottime_ms()),
+        Some(None) => tracker.is_clock_behind = true,
+        None => {}
     }
     tracker
 }

@@ -8,6 +8,7 @@ pub(crate) mod file;
 mod tests;
 
 use std::ops::Range;
+use std::time::Duration;
 
 use holdfast_health::catalog::Severity;
 use holdfast_health::status::serving::{self, Outage};
@@ -26,6 +27,8 @@ const SETTLE_MS: u64 = 3000;
 const PROCEDURE_MS: u64 = 30_000;
 /// A peer's time is taken only if it is later by more than this. Each exchange would otherwise add its own latency.
 const LATENCY_MS: u64 = 400;
+/// The PBX may have served for this long after the last status that has shown it.
+const SAMPLE_MS: u64 = 500;
 /// A failover or a switchover accounts for an outage that begins and ends within this time of it.
 const TOLERANCE_MS: u64 = 4000;
 
@@ -34,6 +37,8 @@ const TOLERANCE_MS: u64 = 4000;
 pub(crate) struct Tracker {
     /// This is negative if the last service was before this machine has booted.
     served_ms: Option<i64>,
+    /// The PBX has served before, but the clock is now earlier than that time.
+    is_clock_behind: bool,
     phase: Phase,
 }
 
@@ -59,8 +64,17 @@ impl Tracker {
         }
     }
 
+    /// Returns true if this node has served within this time.
+    fn has_served_within(&self, limit_ms: u64, now_ms: u64) -> bool {
+        match self.phase {
+            Phase::NotServing => false,
+            Phase::Resumed(_, last_ms) => now_ms <= last_ms + limit_ms,
+            Phase::Serving => self.unserved_ms(now_ms) <= limit_ms,
+        }
+    }
+
     /// Takes note of whether this node serves. Returns the end and the length of an outage once it has settled, or once
-    /// the next one has begun.
+    /// the next one has begun. The maximum stands for an unknown length.
     fn step(&mut self, now_ms: u64, serves: bool, settle_ms: u64) -> Option<(u64, u64)> {
         match (self.phase, serves) {
             (Phase::NotServing | Phase::Serving, false) => self.phase = Phase::NotServing,
@@ -76,7 +90,8 @@ impl Tracker {
                     false => (Phase::NotServing, last_ms),
                 };
                 (self.phase, self.served_ms) = (phase, Some(served_ms.cast_signed()));
-                return (1..u64::MAX).contains(&length_ms).then_some((since_ms, length_ms));
+                let is_first_service = length_ms == u64::MAX && !self.is_clock_behind;
+                return (length_ms > 0 && !is_first_service).then_some((since_ms, length_ms));
             }
         }
         None
@@ -84,24 +99,41 @@ impl Tracker {
 }
 
 /// Follows the status that was taken at `at_ms`, and returns the event of an outage that this node has ended.
-pub(crate) fn observe(tracker: &Mutex<Tracker>, journal: &Journal, cluster: &Cluster<'_>, at_ms: u64) -> Option<Draft> {
+pub(crate) fn observe(
+    tracker: &Mutex<Tracker>,
+    journal: &Journal,
+    cluster: &Cluster<'_>,
+    at_ms: u64,
+    lease: Duration,
+) -> Option<Draft> {
     let mut reasons = serving::outages(cluster, cluster.asked()?);
     // Some phones are served in both cases.
     reasons.retain(|reason| !matches!(reason, Outage::Unconfirmed | Outage::OwnNetworkOnly));
-    // The PBX outlasts a restart of vip-agent, whose next report shows whether it has.
-    if reasons == [Outage::NoAgent] {
+    // The PBX outlasts a restart of vip-agent, whose next report shows whether it has. The VIP outlasts only the lease.
+    let may_have_vip = || {
+        tracker
+            .lock()
+            .has_served_within(lease.as_millis() as u64 + SAMPLE_MS, at_ms)
+    };
+    if reasons == [Outage::NoAgent] && (cluster.status.vip.is_empty() || may_have_vip()) {
         return None;
     }
     let is_procedure_down = (cluster.procedures()).any(|(_, progress)| progress.down_since_unix_ms > 0);
     let settle_ms = if is_procedure_down { PROCEDURE_MS } else { SETTLE_MS };
     let (end_ms, length_ms) = tracker.lock().step(at_ms, reasons.is_empty(), settle_ms)?;
     let end = unix_ms().saturating_sub(boottime_ms().saturating_sub(end_ms));
+    let asked = &cluster.status.asked;
+    if length_ms == u64::MAX {
+        let message =
+            format!("there was no service for an unknown time, because the clock is behind; {asked} serves now");
+        return Some(Draft::new(kind::OUTAGE, Severity::Info, message).at(end));
+    }
     let outage = end.saturating_sub(length_ms)..end;
     let kinds = [kind::FAILOVER, kind::SWITCHOVER, kind::OUTAGE];
     let others = journal.select(|entry| entry.unix_ms > outage.start && kinds.contains(&entry.kind.as_str()));
     (!others.iter().any(|entry| accounts_for(&entry.event(), &outage))).then(|| {
         let length = words::duration(length_ms.div_ceil(1000));
-        let message = format!("there was no service for {length}; {} serves now", cluster.status.asked);
+        let message = format!("there was no service for {length}; {asked} serves now");
         (Draft::new(kind::OUTAGE, Severity::Info, message).at(end)).with("duration_ms", length_ms)
     })
 }

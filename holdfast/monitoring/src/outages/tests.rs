@@ -62,6 +62,34 @@ fn a_moment_of_service_divides_two_outages() {
 }
 
 #[test]
+fn a_node_without_its_agent_has_served_only_until_its_last_status() {
+    let mut tracker = Tracker::default();
+    assert!(!tracker.has_served_within(2000, 0));
+    for now_ms in [1000, 5000] {
+        tracker.step(now_ms, true, SETTLE_MS);
+        assert!(tracker.has_served_within(2000, now_ms + 2000));
+        assert!(!tracker.has_served_within(2000, now_ms + 2001));
+    }
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the file is in a temporary directory")]
+fn an_outage_is_recorded_although_the_clock_is_behind() {
+    let store = tempfile::tempdir().unwrap();
+    let outage = || {
+        let mut tracker = file::load(store.path());
+        tracker
+            .step(1000, true, SETTLE_MS)
+            .or(tracker.step(5000, true, SETTLE_MS))
+    };
+    assert_eq!(outage(), None);
+    let tomorrow = std::time::UNIX_EPOCH + Duration::from_millis(unix_ms() + 86_400_000);
+    let file = std::fs::File::create(store.path().join("last-served")).unwrap();
+    file.set_modified(tomorrow).unwrap();
+    assert_eq!(outage(), Some((1000, u64::MAX)));
+}
+
+#[test]
 fn a_failover_accounts_only_for_an_outage_of_its_own_length() {
     let failover = |began: u64, duration_ms: u64| {
         let draft = Draft::new(kind::FAILOVER, Severity::Warning, String::new())

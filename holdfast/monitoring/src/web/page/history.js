@@ -6,8 +6,9 @@ const PHASES = { detected: "Detection", lease: "Election", mounted: "Mount", vip
 // Calls are restored within this time of the end of an outage.
 const RESTORED_WITHIN_MS = 30000;
 
-const beginning = (event) => event.failover?.began_unix_ms ?? event.unix_ms - event.duration_ms;
-const length = (ms) => (ms < 120000 ? seconds(ms) : age(ms));
+const beginning = (event) => event.failover?.began_unix_ms ?? event.unix_ms - (event.duration_ms ?? 0);
+const ending = (event) => beginning(event) + (event.duration_ms ?? 0);
+const length = (ms) => (ms < 120000 ? seconds(ms) : duration(ms));
 const rows = (items) => (items.length ? items.toReversed() : [element("li", "empty muted", "None in the history.")]);
 
 // Returns the bar and the legend of a move's phases.
@@ -31,9 +32,9 @@ function showOutages(events) {
   const [restorations, outages] = [true, false].map((is) => events.filter((event) => (event.kind === "calls-restored") === is));
   const longestMs = Math.max(1, ...outages.filter((event) => event.failover).map((event) => event.duration_ms));
   const outageOf = (restored) =>
-    outages.findLast((event) => beginning(event) <= restored.unix_ms && restored.unix_ms <= beginning(event) + event.duration_ms + RESTORED_WITHIN_MS);
+    outages.findLast((event) => beginning(event) <= restored.unix_ms && restored.unix_ms <= ending(event) + RESTORED_WITHIN_MS);
   const restoredAfter = Map.groupBy(restorations, outageOf);
-  const item = (event) => {
+  const parts = (event) => {
     const { kind, failover } = event;
     const [badge, isFailure] = [failover?.drill ? "drill" : kind, kind === "failover" && !failover.drill];
     const before = failover?.calls != null && `Calls before the move: ${failover.calls}`;
@@ -46,9 +47,13 @@ function showOutages(events) {
       element("time", "", clock(beginning(event))),
     );
     const calls = restoredAfter.get(event)?.at(-1).message ?? before;
-    return element("li", "", head, ...(failover ? phases(event, longestMs) : []), calls && element("p", "calls", calls));
+    return [head, ...(failover ? phases(event, longestMs) : []), calls && element("p", "calls", calls)];
   };
-  show("failovers", ...rows(outages.map(item)));
+  // A move during a longer outage is shown in the row of that outage.
+  const contains = (outage, event) => outage.kind === "outage" && beginning(outage) <= beginning(event) && beginning(event) <= ending(outage);
+  const incidents = Map.groupBy(outages, (event) => (event.failover && outages.find((outage) => contains(outage, event))) || event);
+  const item = ([incident, events]) => element("li", "", ...[...new Set([incident, ...events])].flatMap(parts));
+  show("failovers", ...rows([...incidents].map(item)));
 }
 
 // A problem has one row, at its beginning, although it may have been raised twice and cleared.
@@ -62,7 +67,7 @@ function showEvents(events) {
     const [first, last] = [group[0], group.at(-1)];
     const end = group.find((event) => event.kind === "problem-cleared");
     const worst = group.findLast((event) => event !== end) ?? end;
-    const note = first.kind === "problem-raised" && (end ? `lasted ${age(end.duration_ms)}` : "not cleared");
+    const note = first.kind === "problem-raised" && (end ? `lasted ${duration(end.duration_ms)}` : "not cleared");
     const text = element("p", "", ...prose(worst.message), note && element("span", "muted", ` · ${note}`));
     const badge = first === end ? pill("ok", "cleared") : pill(last.severity, last.severity);
     return element("li", "", element("time", "", clock(first.unix_ms)), badge, text);

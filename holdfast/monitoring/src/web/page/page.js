@@ -90,5 +90,7 @@ async function poll() {
 show("zone", `Times are in ${Intl.DateTimeFormat().resolvedOptions().timeZone}. This page is read-only.`);
 for (const [name, list] of Object.entries(lists)) byId(`more-${name}`).addEventListener("click", () => (list.limit = 4 * list.loaded));
 addEventListener("resize", drawPlots);
+// A frozen tab runs no timer, but still shows its title.
+document.addEventListener("freeze", () => showVerdict(state.status, true));
 setInterval(showFreshness, 500);
 poll();

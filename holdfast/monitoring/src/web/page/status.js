@@ -85,7 +85,7 @@ function showNodes(status) {
   };
   show("nodes", ...status.nodes.map(card));
   const loose = status.vips.filter((vip) => !status.nodes.some((node) => node.vips_held.includes(vip)));
-  const nobody = status.nodes.every(isCurrent) ? "No node holds" : "No node that answers holds";
+  const nobody = status.nodes.every((node) => isCurrent(node) && node.role !== "suspended") ? "No node holds" : "No node that answers holds";
   show("vips", loose.length ? `${nobody} the VIP ${list(loose.map(address))}.` : "");
   const backup = status.backups.find((job) => job.name === "backup");
   const verified = backup?.verified_unix_ms ? `last verified ${clock(backup.verified_unix_ms)}` : "not verified";

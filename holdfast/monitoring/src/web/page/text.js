@@ -47,6 +47,11 @@ function age(ms) {
   return `${Math.floor(ms / 1000 / (limit / 2))} ${unit}`;
 }
 
+const duration = (ms) => {
+  const [s, min, h] = [1000, 60000, 3600000].map((unit) => Math.floor(ms / unit));
+  return h ? `${h} h ${min % 60} min` : min ? `${min} min ${s % 60} s` : `${s} s`;
+};
+
 function clock(unixMs) {
   const time = new Date(unixMs);
   const isToday = time.toDateString() === new Date().toDateString();
