@@ -627,10 +627,9 @@ fn a_node_that_has_just_lost_its_lease_does_not_claim_that_nobody_serves() {
     let mut scene = Scene::asked_on("n1");
     scene.node("n1").set_role(Role::Suspended);
     scene.node("n1").lease_left_ms = 0;
-    let summary = scene.gives(Health::Critical, &[Kind::LeaseExpired.id()]).summary;
-    assert!(
-        summary.contains("n1 does not serve, and has lost its lease"),
-        "{summary}"
+    assert_eq!(
+        scene.headline(),
+        "CRITICAL: n1 does not serve, and has lost its lease - [lease-expired]"
     );
 }
 

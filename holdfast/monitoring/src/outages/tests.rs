@@ -73,7 +73,6 @@ fn a_node_without_its_agent_has_served_only_until_its_last_status() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the file is in a temporary directory")]
 fn an_outage_is_recorded_although_the_clock_is_behind() {
     let store = tempfile::tempdir().unwrap();
     let outage = || {
