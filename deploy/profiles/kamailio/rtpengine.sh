@@ -45,7 +45,7 @@ has_full_queues() {
 probe() {
     exec 3<>"/dev/udp/127.0.0.1/$control_port"
     printf '%s d7:command4:pinge' "probe-$$-$EPOCHREALTIME" >&3
-    read -r -n 1 <&3
+    [[ $(dd bs=512 count=1 status=none <&3) == *4:pong* ]]
     # After writes have stalled for five seconds, rtpengine takes the queued packets for a loop, and never reads those ports
     # again. A restart restores the calls. The write waits for the end of the stall.
     if has_full_queues && as_rtpengine touch "$STATE_DIR/recordings/current" && sleep 0.3 && has_full_queues; then
