@@ -16,6 +16,7 @@ mod drill;
 mod exits;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+mod hand_over;
 mod host;
 mod last_heard;
 mod listen;
@@ -54,7 +55,6 @@ use holdfast_config::Config;
 use holdfast_monitoring::Monitor;
 use holdfast_replicator::Replica;
 use holdfast_replicator::error::ReplicaError;
-use holdfast_replicator::node::role::Role;
 use holdfast_replicator::resync::OldState;
 use holdfast_replicator::runtime::resync::Receiver;
 use holdfast_replicator::runtime::{lock_code, lock_stack};
@@ -75,8 +75,6 @@ const LOG_FILTER: &str = "info,fuser=off,object_store=warn";
 const RUNTIME_SHUTDOWN_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
 /// How long a graceful stop may take after the active role has been handed over.
 const STOP_WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
-/// How long handing over the active role may take, in addition to stopping the PBX's units.
-const HAND_OVER_WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// Runs until SIGTERM or SIGINT.
 pub fn run(config: Config) -> anyhow::Result<()> {
@@ -262,7 +260,7 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
             }
         }
     }
-    hand_over_role(local, parts.agent.units_stop_timeout()).await;
+    hand_over::leave_role(local, &parts.agent).await;
     if matches!(ended, Ended::Stopped) && holdfast_backup::service::is_shutting_down().await {
         shutdown::keep_quorum(&parts.peers).await;
     }
@@ -287,39 +285,6 @@ fn has_recovered(local: &LocalNode, peers: &Peers) -> bool {
     }
     let leader = view.leader.and_then(|id| peers.last_status(&local.name_of(id)));
     local.is_active() || leader.is_some_and(|status| status.role() == holdfast_proto::control::Role::Active)
-}
-
-/// Hands the active role over before the daemon stops, so that a planned restart costs about a second instead of a
-/// failover. A switchover that is already in progress is allowed to finish, because the PBX is shutting down and still
-/// needs its files.
-async fn hand_over_role(local: &LocalNode, units_stop: std::time::Duration) {
-    let is_leaving = || {
-        let view = local.view();
-        matches!(view.role, Role::HandOver { .. }) || view.handover.is_some()
-    };
-    if !local.is_active() && !is_leaving() {
-        return;
-    }
-    let within = units_stop + HAND_OVER_WITHIN;
-    notify::send(notify::State::ExtendTimeoutUsec(
-        (within + STOP_WITHIN).as_micros().try_into().unwrap_or(u32::MAX),
-    ));
-    let handed_over = async {
-        while is_leaving() {
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
-        // An earlier switchover may have moved the role to another node, or may have left this node active.
-        if local.is_active() {
-            local.handle.switch_over(None, true).await.map(Some)
-        } else {
-            Ok(None)
-        }
-    };
-    match tokio::time::timeout(within, handed_over).await {
-        Ok(Ok(to)) => tracing::info!(to, "handed the active role over"),
-        Ok(Err(why)) => tracing::warn!(why = why.to_string(), "stopping without a switchover"),
-        Err(_) => tracing::warn!("the switchover did not finish in time; stopping without it"),
-    }
 }
 
 /// Syncs the store and marks the shutdown as clean. If that hangs, the daemon exits anyway, and the next start recovers

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::common::sampler::Sampler;
 use crate::common::{
-    PATIENCE, content, holds_vip, lab, log, pbx, ready, seconds, wait_logged, wait_other, write_synced,
+    PATIENCE, content, holds_vip, lab, log, pbx, ready, seconds, stop, wait_logged, wait_other, write_synced,
 };
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::faults::Fault;
@@ -74,6 +74,32 @@ fn a_crashed_daemon_is_reported_by_its_agent_and_a_stopped_one_is_not() {
     wait_other(&lab, &second);
     second.signal_daemon("holdfast", Signal::CONT).unwrap();
     assert!(!log(&second, "vip-agent").contains("the daemon has exited"));
+    sampler.finish();
+}
+
+#[test]
+fn a_daemon_that_is_stopped_without_a_standby_lets_the_pbx_close_its_files() {
+    let script = "trap 'sleep 1; echo closed >{mnt}/database; kill $!; exit' TERM; sleep 100000 & wait";
+    let lab = lab(LabOptions {
+        units: pbx(script),
+        ..LabOptions::default()
+    });
+    let (active, pbx) = settled(&lab);
+    let sampler = Sampler::start(&lab);
+    for standby in lab.others(active.name()) {
+        let drain = active.exec_within(&["holdfast", "node", "drain", standby.name()], PATIENCE);
+        assert!(drain.as_ref().unwrap().status.success(), "{drain:?}");
+    }
+    stop(&active);
+    assert!(!pbx.alive() && !holds_vip(&lab, active.name()));
+
+    active.start().unwrap();
+    wait_for("a new PBX on the same node", PATIENCE, || {
+        let pid = fs::read_to_string(active.dir().join("pbx.pid"))?.trim().parse()?;
+        Ok(ProcessId::of(pid).filter(|_| holds_vip(&lab, active.name())))
+    })
+    .unwrap();
+    assert_eq!(content(&active.mnt().join("database")), b"closed\n");
     sampler.finish();
 }
 

@@ -28,6 +28,7 @@ use holdfast_system::clock::{boottime_ms, unix_ms};
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// A working agent reports at least this often.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
@@ -91,6 +92,8 @@ pub(crate) struct AgentLink {
     /// True if the store was empty when this link was created. vip-agent then treats a VIP as new to the cluster,
     /// unless the register has a record of the VIPs.
     began_empty: bool,
+    /// True once the daemon gives the active role up without a successor.
+    is_releasing: watch::Sender<bool>,
 }
 
 impl AgentLink {
@@ -109,6 +112,7 @@ impl AgentLink {
             reload: reload::Reload::default(),
             rechecks: Demand::default(),
             server_checks: Demand::default(),
+            is_releasing: watch::Sender::new(false),
         }
     }
 
@@ -138,6 +142,18 @@ impl AgentLink {
         if can_recheck {
             let _ = tokio::time::timeout(RECHECKED_WITHIN, self.rechecks.ask()).await;
         }
+    }
+
+    /// Has vip-agent stop the PBX and remove the VIP as in a switchover, although this node stays active until the daemon
+    /// exits.
+    pub(crate) fn release(&self) {
+        self.is_releasing.send_replace(true);
+    }
+
+    /// Returns true if a connected vip-agent has not yet confirmed that the PBX and the VIP of this role are gone.
+    pub(crate) fn is_in_role(&self) -> bool {
+        let term = self.local.view().role.term();
+        (self.state().report.as_ref()).is_some_and(|report| report.released_term < term)
     }
 
     pub(crate) fn set_file_problems(&self, problems: Vec<Problem>) {

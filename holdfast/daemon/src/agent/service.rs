@@ -138,6 +138,7 @@ async fn send_facts(
     let mut orders = link.register.changes();
     let mut reloads = link.reload.revision.subscribe();
     let mut rechecks = link.rechecks.requests();
+    let mut is_releasing = link.is_releasing.subscribe();
     let mut last_sent = None;
     let mut restore = RestoreGuard::default();
     let mut scan_rate = ScanRate::new();
@@ -146,6 +147,9 @@ async fn send_facts(
         let view = views.take();
         let mut facts = lease_facts(&link, &view, &mut restore);
         facts.recheck = *rechecks.borrow_and_update();
+        if *is_releasing.borrow_and_update() && facts.role() == control::Role::Active {
+            facts.set_role(control::Role::Handover);
+        }
         facts.mount_is_scanned = is_scanned;
         facts.is_full = view.full || view.disk.as_ref().is_some_and(|disk| disk.fault == Fault::Full);
         link.state().is_restoring = restore.is_unfinished;
@@ -166,6 +170,7 @@ async fn send_facts(
             Ok(()) = orders.changed() => {}
             Ok(()) = reloads.changed() => {}
             Ok(()) = rechecks.changed() => {}
+            Ok(()) = is_releasing.changed() => {}
             () = tokio::time::sleep(STANDBY_FACTS_EVERY), if view.role == Role::None => {}
             _ = &mut disconnected => return,
         }
