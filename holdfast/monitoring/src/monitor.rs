@@ -183,8 +183,7 @@ impl Monitor {
 
     /// Returns true if the configuration has a receiver for alerts.
     pub fn sends_alerts(&self) -> bool {
-        let alerts = &self.settings().alerts;
-        alerts.command.is_some() || alerts.webhook.is_some()
+        self.settings().alerts.has_receiver()
     }
 
     pub(crate) fn settings_changes(&self) -> watch::Receiver<Arc<Monitoring>> {

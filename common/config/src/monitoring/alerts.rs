@@ -43,6 +43,10 @@ pub struct Alerts {
 
 impl Alerts {
     pub const MORE_WEBHOOKS_MAX: usize = 3;
+
+    pub fn has_receiver(&self) -> bool {
+        self.command.is_some() || self.webhook.is_some() || !self.more_webhooks.is_empty()
+    }
 }
 
 impl Default for Alerts {

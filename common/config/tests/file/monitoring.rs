@@ -20,7 +20,21 @@ fn by_default_nothing_listens_and_nothing_is_sent() {
     let directory = Directory::good();
     for sections in ["", "[web]\n[alerts]"] {
         let Monitoring { web, alerts } = load(&directory, sections).unwrap();
+        assert!(!alerts.has_receiver());
         assert_eq!((web, alerts.command, alerts.webhook), (None, None, None));
+    }
+}
+
+#[test]
+fn each_kind_of_receiver_is_enough_alone() {
+    let directory = Directory::good();
+    for key in [
+        "command = ['/bin/true']",
+        "webhook = 'https://host.test/'",
+        "more_webhooks = ['https://host.test/']",
+    ] {
+        let alerts = load(&directory, &format!("[alerts]\n{key}")).unwrap().alerts;
+        assert!(alerts.has_receiver(), "{key}");
     }
 }
 

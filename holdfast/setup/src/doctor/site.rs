@@ -32,7 +32,7 @@ pub(crate) fn lacks(config: &Config, status: Option<&ClusterStatus>) -> Vec<Lack
     found.extend(timers_advice(config, is_virtual_machine()));
     let alerts = monitoring::load(config).map(|monitoring| monitoring.alerts);
     let is_declined = status.is_some_and(|status| Cluster::of(status).in_force(Key::NoAlerts).is_some());
-    if !is_declined && alerts.is_ok_and(|alerts| alerts.command.is_none() && alerts.webhook.is_none()) {
+    if !is_declined && alerts.is_ok_and(|alerts| !alerts.has_receiver()) {
         found.push(Lack {
             what: "No alerts are sent.".to_owned(),
             advice: "Set them up; see docs/monitoring.md.".to_owned(),
