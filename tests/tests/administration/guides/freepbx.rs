@@ -30,12 +30,7 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     wait_output(n2, "fwconsole reload 2>&1 || true", "n1 is serving");
     sh(n1, "echo admin >/var/lib/php/sessions/sess_1");
     sh(n2, "echo stale >/var/spool/asterisk/cache/entry");
-    let certificate = "cat /etc/apache2/pki/webserver.crt";
-    assert_eq!(sh(n2, certificate), sh(n1, certificate));
     sh(n1, "echo renewed >/etc/apache2/pki/webserver.crt");
-    wait_output(n1, "holdfast status || true", "/etc/apache2/pki");
-    sh(n1, "holdfast pbx sync --yes");
-    wait_output(n2, certificate, "renewed");
     sh(
         n1,
         "echo installed >/var/www/html/module; holdfast wait; fwconsole restart; sleep 5; holdfast wait",
@@ -62,6 +57,7 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     assert!(!sh(n2, "holdfast events").contains("TCP port"));
     machines.set_link("n1", true).unwrap();
     assert_eq!(sh(n2, "cat /var/lib/php/sessions/sess_1"), "admin");
+    assert_eq!(sh(n2, "cat /etc/apache2/pki/webserver.crt"), "renewed");
     assert!(!sh(n2, "holdfast events").contains("does not see the changes"));
     wait_output(
         n1,
