@@ -175,11 +175,11 @@ pub enum Config {
     /// Validate this node's configuration on all nodes, copy its shared sections to them and put it into effect
     ///
     /// The shared sections are [timers], [vip], [classes], [floors], [alerts], [recordings], [archive], [[unit]], the
-    /// cluster's name, the priorities and failback. Each node keeps its other settings and its comments. Nothing changes on
-    /// any node if one refuses. One node may be down; it installs the change when it returns.
+    /// cluster's name, the priorities, failback and remote_mbit_s. Each node keeps its other settings and its comments.
+    /// Nothing changes on any node if one refuses. One node may be down; it installs the change when it returns.
     ///
-    /// A unit whose commands change is restarted, and a removed unit is stopped. Both can interrupt calls. Changes to
-    /// probes, alerts and the web page restart nothing.
+    /// A unit is restarted if its name or what it starts changes, and a removed unit is stopped. Both can interrupt calls.
+    /// Other changes to a unit, to alerts or to the web page restart nothing.
     #[command(after_help = "Examples:\n  holdfast config apply --dry-run\n  holdfast config apply")]
     Apply(configure::Apply),
     Update(configure::UpdateProfile),

@@ -37,6 +37,7 @@ pub enum Backup {
     ///
     /// It waits while another node makes one. Only backups of this file system are removed, and none of the last two
     /// days. It exits with 0 only if it has found the new backup in the repository, and no check or removal has failed.
+    /// A failure gives restic's exit code, 125 if the snapshot has failed, or 1.
     #[command(after_help = "Examples:\n  holdfast backup run\n  holdfast backup run --keep before-upgrade")]
     Run(run::Run),
     /// Back up the snapshot in which this command runs. `holdfast backup run` does this

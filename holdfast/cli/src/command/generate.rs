@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use clap::{Arg, Args, Command, CommandFactory as _, ValueEnum};
+use clap::{Arg, ArgAction, Args, Command, CommandFactory as _, ValueEnum};
 use clap_complete::Shell;
 
 const INTRODUCTION: &str = "\
@@ -122,7 +122,8 @@ fn section(name: &str, mut command: Command) -> String {
         textwrap::Options::new(120).word_splitter(textwrap::WordSplitter::NoHyphenation),
     );
     let mut section = format!("\n## {name}\n\n{about}\n\n```text\n{}\n```\n", command.render_usage());
-    let is_documented = |arg: &&Arg| !arg.is_hide_set() && !["help", "version"].contains(&arg.get_id().as_str());
+    let is_documented =
+        |arg: &&Arg| !arg.is_hide_set() && !matches!(arg.get_action(), ArgAction::Help | ArgAction::Version);
     let rows: String = command.get_arguments().filter(is_documented).map(row).collect();
     if !rows.is_empty() {
         section += &format!("\n| Argument | Meaning |\n|---|---|\n{rows}");

@@ -68,7 +68,7 @@ pub struct Repair {
     /// Only show what would be changed
     #[arg(long)]
     dry_run: bool,
-    /// Write the original headers back
+    /// Write the original headers back. This needs a PATH
     #[arg(long, requires = "paths")]
     undo: bool,
     #[command(flatten)]

@@ -31,7 +31,7 @@ pub struct Doctor {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Exit with 1 on warnings too, except those about security
+    /// Exit with 1 on warnings too, except those of the checks `security` and `site`
     #[arg(long)]
     strict: bool,
     /// Also write the results, status, events, configuration and logs to this .tar.gz file, without secrets

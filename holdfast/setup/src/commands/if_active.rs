@@ -31,7 +31,8 @@ const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants/holdfast.serv
 ///
 /// On a standby, or if no daemon listens on the socket, it prints nothing and runs nothing. It does not ask whether the
 /// PBX runs. When this node stops being active, COMMAND is killed with all its processes, before it can see the local
-/// directories. A command of `holdfast` itself is not killed.
+/// directories. A command of `holdfast` itself is not killed. After `holdfast leave`, the server that has kept the PBX
+/// counts as the active node.
 ///
 /// Exit code: that of COMMAND, or 0 if it was not run. Without COMMAND: 0 on the active node, 1 elsewhere. 255 means
 /// that COMMAND could not be started, or that the role is unknown, as it is once holdfast.service is stopped and disabled.

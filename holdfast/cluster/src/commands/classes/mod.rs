@@ -66,7 +66,8 @@ enum Order {
 struct Directory {
     /// A directory on the mount of the active node
     directory: PathBuf,
-    /// Also change the existing contents, except for subdirectories that have a class of their own
+    /// Also change the existing contents, except for subdirectories that have a class of their own. Call records do not
+    /// get the class logs
     #[arg(long)]
     all: bool,
     #[command(flatten)]

@@ -30,7 +30,7 @@ pub struct Apply {
     /// Validate on all nodes and show the changes, but change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Apply the configuration even if it has new warnings
+    /// Apply the configuration despite new warnings, a VIP that another host has, or an archive that rejects the settings
     #[arg(long)]
     force: bool,
     /// Confirm the rules that delete more recordings than before, without a question

@@ -39,7 +39,7 @@ pub struct Init {
     /// The directory of each node's replica [default: /var/lib/holdfast]
     #[arg(long, value_name = "PATH")]
     pub store: Option<PathBuf>,
-    /// The mount point on each node [default: /var/lib/portsip]
+    /// The mount point on each node [default: the profile's, or /var/lib/portsip without --profile]
     #[arg(long, value_name = "PATH")]
     pub mount: Option<PathBuf>,
     /// The network interface for the VIP [default: the one with a static address in the VIP's network]
@@ -51,7 +51,8 @@ pub struct Init {
     /// The size of the replicated log in MiB [default: 1024]
     #[arg(long, value_name = "N")]
     pub log_mib: Option<u64>,
-    /// Write the units for this PBX, and the files that they need: portsip, kamailio, asterisk, freeswitch, or a profile's directory
+    /// The PBX: portsip, kamailio, asterisk, freeswitch, or a profile's directory. The first two get their units now, and
+    /// the next two from `holdfast migrate`
     #[arg(long, value_name = "PBX", value_parser = Profile::parse, requires = "vip")]
     pub profile: Option<Profile>,
     /// With `--profile kamailio`: the address that phones use, if a router maps it to the VIP
