@@ -177,14 +177,12 @@ fn a_copy_that_is_broken_off_goes_on() {
     lab.slow_down(60).unwrap();
     let is_whole = || log(&lost, "holdfast").contains("the resync is complete");
     let writer = Appender::start(active.mnt().join("records"), true);
-    // At its first start, the node asks in advance whether the source would serve a resync. The source logs that as a
-    // beginning too.
-    for asks in [2, 1, 1] {
+    for _ in 0..3 {
         lost.kill().unwrap();
         let before = begun(&active);
         lost.start().unwrap();
         wait_for("a copy under way", PATIENCE, || {
-            Ok((begun(&active) >= before + asks).then_some(()))
+            Ok((begun(&active) > before).then_some(()))
         })
         .unwrap_or_else(|error| panic!("{error:#}\n{}", lost.log_tails(20)));
         assert!(!is_whole(), "it was to be broken off");
@@ -293,10 +291,8 @@ fn a_copy_that_stands_still_says_so_and_goes_on() {
     // On the slowed link, the resync takes several seconds.
     lab.slow_down(60).unwrap();
     lost.start().unwrap();
-    wait_for("a copy under way", PATIENCE, || {
-        Ok((begun(&active) > 1 || log(&lost, "holdfast").contains("copying")).then_some(()))
-    })
-    .unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(20)));
+    wait_for("a copy under way", PATIENCE, || Ok((begun(&active) > 0).then_some(())))
+        .unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(20)));
     pause(seconds(1));
     lab.cut(lost.name()).unwrap();
     let status = || {
