@@ -53,6 +53,8 @@ pub(crate) fn derive(
     if !is_none_accepted && !has_sip {
         for (name, sockets) in names.iter().zip(&sockets) {
             let cause = match services::processes(name)?.is_empty() {
+                // The checks of the servers report that, with better advice.
+                true if !services::exists(name) => continue,
                 true => "has no process. Start the PBX with systemctl",
                 false if sockets.is_empty() || lines.iter().any(Option::is_some) => continue,
                 false => "answers no probe at the VIP or on loopback. Describe it with --units",
