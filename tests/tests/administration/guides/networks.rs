@@ -183,7 +183,7 @@ fn a_remote_third_node_gives_the_quorum_and_outlasts_the_site() {
     refused(n3, "holdfast recover --alone", "may still be serving");
     sh(
         n3,
-        r#"sed --in-place '/^priority = 0/d; s/10\.0\.0\.130/10.0.2.130/; s/^# interface = "eth0".*/interface = "eth0"/' /etc/holdfast/holdfast.toml"#,
+        r#"sed --in-place '/^priority = 0/d; s/10\.0\.0\.130/10.0.2.130/g; s/^# interface = "eth0".*/interface = "eth0"/' /etc/holdfast/holdfast.toml"#,
     );
     assert!(sh(n3, &format!("printf 'yes\\npbx\\n' | {recover}")).contains("Both n1 and n2 must be off"));
     wait_output(n3, "holdfast health || true", "n3 is serving");
