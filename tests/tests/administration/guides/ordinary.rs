@@ -175,6 +175,8 @@ fn a_stop_outlasts_a_failover(machines: &Machines, node: &Machine) {
     let status = wait_output(node, "holdfast status || true", "! [unit-stopped]");
     assert!(status.starts_with("CRITICAL") && status.contains("holdfast drill"));
     assert!(sh(node, "holdfast why").contains("because somebody has stopped its PBX"));
+    // A successor takes a stop of the last minute for half of a restart.
+    sh(node, "sleep 60");
     sh(
         node,
         "systemctl mask --runtime holdfast; systemctl kill --kill-whom main --signal KILL holdfast",
