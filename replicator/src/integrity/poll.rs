@@ -7,10 +7,12 @@ use super::compare::Answers;
 use super::{Environment, Heard, IntegrityError};
 use crate::NodeId;
 use crate::node::role::Role;
+use crate::node::view::View;
 use bytes::Bytes;
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::types::LogIndex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// A replica that is silent for this long takes no further part.
 const ANSWER_WITHIN_MS: u64 = 10_000;
@@ -37,6 +39,8 @@ pub(super) struct Poll<'a, E> {
 pub(super) struct Question<A> {
     pub(super) index: LogIndex,
     part: CheckPart,
+    /// This node's view just before the question.
+    before: Arc<View>,
     answers: A,
 }
 
@@ -54,6 +58,14 @@ fn disconnected(env: &impl Environment) -> BTreeSet<NodeId> {
     let view = env.view();
     let down = view.peers.iter().filter(|(_, peer)| !peer.up);
     down.map(|(id, _)| NodeId(*id)).collect()
+}
+
+/// Returns the peers whose connection has not lasted from one view to the other. Their answers may have been lost with it.
+fn interrupted(before: &View, now: &View) -> BTreeSet<NodeId> {
+    let connections_before = |id| before.peers.get(id).map(|peer| peer.connections);
+    let peers = now.peers.iter();
+    let broken = peers.filter(|(id, peer)| !peer.up || connections_before(*id) != Some(peer.connections));
+    broken.map(|(id, _)| NodeId(*id)).collect()
 }
 
 impl<'a, E: Environment> Poll<'a, E> {
@@ -92,8 +104,16 @@ impl<'a, E: Environment> Poll<'a, E> {
     pub(super) async fn ask(&self, part: CheckPart) -> Result<Question<E::Answers>, IntegrityError> {
         let until_ms = self.env.now_ms() + ANSWER_WITHIN_MS;
         loop {
+            let before = self.env.view();
             let error = match self.env.ask(part.clone()).await {
-                Ok((index, answers)) => return Ok(Question { index, part, answers }),
+                Ok((index, answers)) => {
+                    return Ok(Question {
+                        index,
+                        part,
+                        before,
+                        answers,
+                    });
+                }
                 Err(error) => error,
             };
             let may_recover = matches!(self.env.view().role, Role::Active { .. } | Role::Suspended { .. });
@@ -148,7 +168,7 @@ impl<'a, E: Environment> Poll<'a, E> {
         let mut silent = BTreeMap::new();
         let mut heard_ms = self.env.now_ms();
         while !awaited.is_empty() {
-            let wait_ms = self.wait_ms(&question.part, &awaited, &answers);
+            let wait_ms = self.wait_ms(question, &awaited, &answers);
             match self.env.next_answer(&mut question.answers, SHORT_WAIT_MS).await {
                 Heard::Answer(node, found) => {
                     heard_ms = self.env.now_ms();
@@ -176,20 +196,47 @@ impl<'a, E: Environment> Poll<'a, E> {
     }
 
     /// Returns how long to wait for the `awaited` nodes after the last answer.
-    fn wait_ms(&self, part: &CheckPart, awaited: &BTreeSet<NodeId>, answers: &Answers) -> u64 {
+    fn wait_ms(&self, question: &Question<E::Answers>, awaited: &BTreeSet<NodeId>, answers: &Answers) -> u64 {
         let mut gone = self.absent.clone();
-        if is_digest(part) {
-            // A comparison of digests waits only briefly if two of them already differ, or for a node that has
-            // disconnected since the poll began.
+        if is_digest(&question.part) {
+            // A comparison of digests waits only briefly if two of them already differ, or for a node that has lost
+            // its connection since the question.
             if hashes_differ(answers) {
                 return SHORT_WAIT_MS;
             }
-            gone.extend(disconnected(self.env));
+            gone.extend(interrupted(&question.before, &self.env.view()));
         }
         if awaited.is_subset(&gone) {
             SHORT_WAIT_MS
         } else {
             ANSWER_WITHIN_MS
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::view::PeerView;
+
+    /// Returns a view of n2 and n3. Each is given as whether it is connected, and how often it has been.
+    fn view(peers: [(bool, u64); 2]) -> View {
+        let peers = peers.map(|(up, connections)| PeerView {
+            up,
+            connections,
+            ..PeerView::default()
+        });
+        View {
+            peers: (2..).zip(peers).collect(),
+            ..View::default()
+        }
+    }
+
+    #[test]
+    fn a_peer_that_is_connected_again_counts_as_interrupted() {
+        let before = view([(true, 1), (true, 4)]);
+        assert_eq!(interrupted(&before, &before), [].into());
+        assert_eq!(interrupted(&before, &view([(false, 1), (true, 4)])), [NodeId(2)].into());
+        assert_eq!(interrupted(&before, &view([(true, 1), (true, 5)])), [NodeId(3)].into());
     }
 }

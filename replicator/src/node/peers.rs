@@ -23,6 +23,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 self.core.reached(peer.0);
                 let view = self.peer_view(peer);
                 view.up = true;
+                view.connections += 1;
                 view.down = None;
                 self.update_bootstrap();
             }

@@ -16,7 +16,7 @@ use holdfast_storage::meta::record::{Inode, Xattrs};
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::meta::{Change, Meta, digest, key};
 use holdfast_storage::types::{BLOCK, Ino};
-use holdfast_tests::clock::{pause, wait_for};
+use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{CheckVerdict, Lab, LabOptions, Node, cluster_status};
 use rustix::process::Signal;
 
@@ -467,9 +467,6 @@ fn differences_put_in_by_hand_are_named_and_repaired() {
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     let divergent = lab.others(active.name())[0].clone();
     diverge(&lab, &divergent, |meta| {
-        // A comparison that has not seen the node go waits ten seconds for its lost answer. The limit below is for the
-        // comparisons after that one.
-        pause(seconds(2));
         differences(meta, &divergent.dir().join("store"), ino)
     });
 

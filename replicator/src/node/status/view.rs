@@ -146,6 +146,8 @@ impl View {
 pub struct PeerView {
     /// True while this node's connection to the peer is up.
     pub up: bool,
+    /// How often this node has connected to the peer.
+    pub connections: u64,
     /// Why there is no connection, and since when, in CLOCK_BOOTTIME.
     pub down: Option<(String, u64)>,
     /// When the peer's last state message arrived.
