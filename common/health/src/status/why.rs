@@ -336,11 +336,14 @@ impl Explanation {
         }
     }
 
-    /// Returns a clause about what stays stopped wherever the role goes, if anything does.
+    /// Returns a clause about what stays stopped wherever the role goes, if anything does. The successor of a lost node
+    /// takes a stop of the last minute for half of a restart.
     fn what_stays_stopped(&self, decision: &Decision) -> Option<&'static str> {
         match decision.pbx.forbids_starts() {
             true => Some("the PBX stays stopped"),
-            false => (self.facts.orders.is_stopped_by_hand).then_some("what somebody has stopped stays stopped"),
+            false => {
+                (self.facts.orders.is_stopped_by_hand).then_some("a stop that is over a minute old stays in force")
+            }
         }
     }
 
@@ -409,6 +412,14 @@ If n1 is lost, n3 takes over.
 Calls in progress: 3.
 ";
         assert_eq!(explanation(&[]).text(), expected);
+    }
+
+    #[test]
+    fn only_a_stop_that_outlasts_the_loss_of_the_node_is_promised() {
+        let mut explanation = explanation(&["maintenance=off"]);
+        explanation.facts.orders.is_stopped_by_hand = true;
+        let promise = "If n1 is lost, n3 takes over, and a stop that is over a minute old stays in force.";
+        assert!(explanation.text().contains(promise), "{}", explanation.text());
     }
 
     #[test]
