@@ -337,13 +337,28 @@ pub(crate) fn nodes_up(cx: &Context, due: &[(usize, u64)]) -> Result<State> {
 pub(crate) fn restarted(cx: &Context, node: usize, before: Option<u64>) -> Result<State> {
     let observed = observe_one(cx, node)?;
     let name = &cx.config()?.cluster.nodes[node].name;
+    let asked = cx.restarted.lock().get(&node).copied();
+    Ok(judge_restart(name, observed, before, asked))
+}
+
+/// `asked` is the instance that this process has asked to restart, if it has.
+fn judge_restart(name: &str, observed: Observed, before: Option<u64>, asked: Option<u64>) -> State {
+    let is_back = asked.is_some_and(|asked| asked != observed.instance)
+        && observed.unavailable.is_none()
+        && observed.not_ready.is_none();
+    // Nobody else will restart the node, so a wait would last until the timeout.
+    if is_back && let Some(why) = &observed.outdated {
+        return State::Failed(format!(
+            "{name} was changed again during its restart ({why}). Finish that change on all nodes first"
+        ));
+    }
     let is_same = (before == Some(observed.instance)).then(|| format!("{name} has not been restarted"));
     let obstacle = observed
         .unavailable
         .or(observed.outdated)
         .or(is_same)
         .or(observed.not_ready);
-    Ok(obstacle.map_or(State::Good(String::new()), State::Stalled))
+    obstacle.map_or(State::Good(String::new()), State::Stalled)
 }
 
 /// Asks a node to restart Holdfast, or tells the operator how to if it cannot. With `in_place`, the node may be active
@@ -367,5 +382,29 @@ pub fn restart(cx: &Context, node: usize, in_place: bool) -> Result<()> {
         return Ok(());
     }
     let instance = observed.instance;
+    cx.restarted.lock().insert(node, instance);
     block_on(nodes.restart(node, RestartRequest { instance, in_place }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_package_that_arrives_during_a_restart_ends_the_wait() {
+        let judge = |instance, outdated: bool, asked| {
+            let observed = Observed {
+                instance,
+                outdated: outdated.then(|| "a new package is installed".to_owned()),
+                ..Observed::default()
+            };
+            judge_restart("n1", observed, Some(1), asked)
+        };
+        assert!(matches!(judge(2, false, Some(1)), State::Good(_)));
+        assert!(matches!(judge(2, true, Some(1)), State::Failed(_)));
+        // The restart has not begun yet, is the second one, or is left to the operator.
+        for (instance, asked) in [(1, Some(1)), (2, Some(2)), (2, None)] {
+            assert!(matches!(judge(instance, true, asked), State::Stalled(_)));
+        }
+    }
 }

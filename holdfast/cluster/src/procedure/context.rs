@@ -1,5 +1,6 @@
 //! What every procedure works with: this node's files and daemon, and the operator's terminal.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +45,8 @@ pub struct Context {
     pub is_quiet: bool,
     /// The results of the drills that have been shown so far.
     pub drills: Arc<Mutex<Vec<DrillResult>>>,
+    /// The instance of each node's daemon that this process has last asked to restart, by the node's position.
+    pub restarted: Arc<Mutex<BTreeMap<usize, u64>>>,
 }
 
 impl Context {
@@ -56,6 +59,7 @@ impl Context {
             is_unattended: false,
             is_quiet: false,
             drills: Arc::default(),
+            restarted: Arc::default(),
         })
     }
 
