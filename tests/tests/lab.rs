@@ -57,6 +57,15 @@ fn down_leaves_nothing_behind() {
 }
 
 #[test]
+fn a_dropped_lab_takes_the_files_of_its_test_along() {
+    let lab = lab();
+    let (dir, id) = (lab.dir().to_owned(), lab.id().as_str().to_owned());
+    fs::write(dir.join("of-the-test"), "content").unwrap();
+    drop(lab);
+    assert_eq!(traces(&dir, &id), Vec::<String>::new());
+}
+
+#[test]
 fn down_works_on_a_lab_in_every_bad_state() {
     let lab = lab();
     let (dir, id) = (lab.dir().to_owned(), lab.id().as_str().to_owned());

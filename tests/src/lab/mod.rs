@@ -356,8 +356,11 @@ impl Drop for Lab {
             eprintln!("{}", self.log_tails(40));
         }
         let keep = std::env::var_os("HOLDFAST_LAB_KEEP").is_some();
-        if let Err(error) = take_down::take_down(self.dir(), keep) {
-            eprintln!("taking down the lab at {}: {error:#}", self.dir().display());
+        match take_down::take_down(self.dir(), keep) {
+            // The other files in a temporary directory are those of the test.
+            Ok(()) if !keep && self.state.made_dir && is_temporary(self.dir()) => drop(fs::remove_dir_all(self.dir())),
+            Ok(()) => {}
+            Err(error) => eprintln!("taking down the lab at {}: {error:#}", self.dir().display()),
         }
     }
 }
@@ -410,13 +413,16 @@ pub fn temporary_directory() -> Result<PathBuf> {
         .with_context(|| format!("resolving {}", dir.display()))
 }
 
+/// Returns true if `dir` is named like a result of `temporary_directory`.
+fn is_temporary(dir: &Path) -> bool {
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    dir.parent() == Some(Path::new(TEMPORARY)) && name.starts_with(TEMPORARY_PREFIX)
+}
+
 /// Takes down the labs that dead test processes left behind.
 pub fn sweep_orphans() {
     let Ok(entries) = fs::read_dir(TEMPORARY) else { return };
-    for dir in entries
-        .flatten()
-        .filter(|entry| entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX))
-    {
+    for dir in entries.flatten().filter(|entry| is_temporary(&entry.path())) {
         let Ok(Some(state)) = State::load(&dir.path()) else {
             continue;
         };
