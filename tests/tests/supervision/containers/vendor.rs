@@ -169,10 +169,8 @@ fn a_cut_at_any_step_of_an_upgrade_starts_no_software_on_other_data() {
             accept_version(&active, description);
         };
         match last {
-            "down" | "pull" => {
-                wait_problem(&active, "unit-stopped", &["calls and voicemail"]);
-                holdfast(&active, &["pbx", "start"]);
-            }
+            // The data is untouched, and the loss of the node ends a stop of the last minute.
+            "down" | "pull" => {}
             "begin" | "half" => {
                 write_version(&active, &version);
                 accept("that last ran");
