@@ -703,8 +703,8 @@ catalog! {
     }
     UnitStopped = "unit-stopped", Pbx, Alarm {
         text: "Somebody has [stopped](upgrades.md#stops-and-restarts) a unit or service through systemd or Docker.",
-        advice: "It stays stopped, after one minute also in a failover. Start it in the same way, or run \
-            `holdfast pbx start`. To test a failover, start it and run `holdfast drill`.",
+        advice: "It stays stopped, unless the node is lost within a minute of the stop. Start it in the same way, or \
+            run `holdfast pbx start`. To test a failover, start it and run `holdfast drill`.",
         marks: [ExplainsUnit],
         findings: {
             LeftAlone = 42: Ready, PIN, [Routine], "somebody has stopped its PBX, or is restarting or upgrading it";

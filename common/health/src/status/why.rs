@@ -339,11 +339,11 @@ impl Explanation {
     /// Returns a clause about what stays stopped wherever the role goes, if anything does. The successor of a lost node
     /// takes a stop of the last minute for half of a restart.
     fn what_stays_stopped(&self, decision: &Decision) -> Option<&'static str> {
-        match decision.pbx.forbids_starts() {
-            true => Some("the PBX stays stopped"),
-            false => {
-                (self.facts.orders.is_stopped_by_hand).then_some("a stop that is over a minute old stays in force")
-            }
+        match decision.action {
+            _ if decision.pbx.forbids_starts() => Some("the PBX stays stopped"),
+            _ if !self.facts.orders.is_stopped_by_hand => None,
+            Action::Start { .. } => Some("a stop that is over a minute old stays in force"),
+            _ => Some("what somebody has stopped stays stopped"),
         }
     }
 
@@ -418,7 +418,8 @@ Calls in progress: 3.
     fn only_a_stop_that_outlasts_the_loss_of_the_node_is_promised() {
         let mut explanation = explanation(&["maintenance=off"]);
         explanation.facts.orders.is_stopped_by_hand = true;
-        let promise = "If n1 is lost, n3 takes over, and a stop that is over a minute old stays in force.";
+        let promise = "Next: nothing moves, and what somebody has stopped stays stopped.\n\
+            If n1 is lost, n3 takes over, and a stop that is over a minute old stays in force.";
         assert!(explanation.text().contains(promise), "{}", explanation.text());
     }
 
