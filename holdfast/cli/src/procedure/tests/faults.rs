@@ -38,6 +38,8 @@ pub(super) enum Fault {
     /// The node is down until the operator brings it back.
     Loses(usize),
     Reboots,
+    /// Somebody installs a package, so the node needs another restart.
+    Installs(usize),
     Operator(Command),
     /// The operator gives an order, and then presses Ctrl-C.
     OperatorAndCtrlC(Command),
@@ -72,7 +74,7 @@ impl Fault {
             Reboots,
         ];
         for node in 0..3 {
-            all.push(Loses(node));
+            all.extend([Loses(node), Installs(node)]);
             commands.extend([Command::Drain(node), Command::Undrain(node), Command::Switchover(node)]);
         }
         all.extend(
@@ -111,6 +113,7 @@ impl Model {
                 self.lose(0);
                 self.boot(0);
             }
+            Fault::Installs(node) => self.nodes[node].is_outdated = true,
             Fault::Killed => {}
             Fault::KilledAndStarted => self.old_runs |= self.has_old_pbx && !self.is_set_aside,
             Fault::KilledAndLosesPeer => self.lose(2),
@@ -123,7 +126,7 @@ impl Model {
         }
         if !matches!(
             fault,
-            Fault::Aborted | Fault::DiskFull | Fault::Loses(1..) | Fault::Operator(_)
+            Fault::Aborted | Fault::DiskFull | Fault::Loses(1..) | Fault::Installs(_) | Fault::Operator(_)
         ) {
             self.settle();
             std::panic::resume_unwind(Box::new(Death));

@@ -447,6 +447,9 @@ impl System for Model {
             (false, Check::Working | Check::CanStart | Check::NoMaintenance) => {
                 State::Failed(format!("{check:?} fails"))
             }
+            (false, Check::Restarted(node, _)) if self.nodes[*node].is_outdated => {
+                State::Failed("the node was changed again".to_owned())
+            }
             (holds, _) => State::once(holds, format!("{check:?} does not hold")),
         }
     }
