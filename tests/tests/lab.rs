@@ -51,6 +51,7 @@ fn down_leaves_nothing_behind() {
     let (dir, id) = (lab.dir().to_owned(), lab.id().as_str().to_owned());
     let active = lab.wait_active(PATIENCE).unwrap();
     fs::write(lab.node(&active).mnt().join("file"), "content").unwrap();
+    fs::write(dir.join("of-the-test"), "content").unwrap();
     assert!(!processes_of(&dir).is_empty());
     lab.down(false).unwrap();
     assert_eq!(traces(&dir, &id), Vec::<String>::new());

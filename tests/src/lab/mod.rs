@@ -356,11 +356,8 @@ impl Drop for Lab {
             eprintln!("{}", self.log_tails(40));
         }
         let keep = std::env::var_os("HOLDFAST_LAB_KEEP").is_some();
-        match take_down::take_down(self.dir(), keep) {
-            // The other files in a temporary directory are those of the test.
-            Ok(()) if !keep && self.state.made_dir && is_temporary(self.dir()) => drop(fs::remove_dir_all(self.dir())),
-            Ok(()) => {}
-            Err(error) => eprintln!("taking down the lab at {}: {error:#}", self.dir().display()),
+        if let Err(error) = take_down::take_down(self.dir(), keep) {
+            eprintln!("taking down the lab at {}: {error:#}", self.dir().display());
         }
     }
 }

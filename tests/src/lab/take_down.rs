@@ -13,7 +13,7 @@ use super::configure::NodeFiles;
 use super::names::{LabId, NODES};
 use super::netns::Netns;
 use super::state::{FILE, LOCK, Phase, State};
-use super::{mounts, net};
+use super::{is_temporary, mounts, net};
 use crate::clock::{Deadline, pause};
 use crate::process::collect;
 
@@ -101,7 +101,10 @@ fn remove_files(dir: &Path, mut state: State, keep: bool) -> Result<()> {
         ignore_missing(fs::remove_file(dir.join(file)))
             .with_context(|| format!("removing {}", dir.join(file).display()))?;
     }
-    if state.made_dir {
+    if state.made_dir && is_temporary(dir) {
+        // The other files are those of the test that made the lab.
+        drop(fs::remove_dir_all(dir));
+    } else if state.made_dir {
         // If somebody else has put files into the directory, this fails and the directory remains.
         drop(fs::remove_dir(dir));
     }
