@@ -12,8 +12,11 @@ needs_root_and_fuse compare
 scratch=$(mktemp --directory)
 maps=$(sysctl --values vm.max_map_count)
 trap 'sysctl --quiet --write vm.max_map_count="$maps"; rm -rf "$scratch"' EXIT
+# Debian 13's kernel panics when a process is killed while it forks. The quick run has no fault that kills one.
+suite=sid
 if [[ ${1:-} == --quick ]]; then
     shift
+    suite=trixie
     options=(--results "$scratch/rows" --only power-failure --slowdown 6)
 elif [[ ${1:-} == --short-speed ]]; then
     shift
@@ -27,8 +30,7 @@ else
 fi
 
 scripts/build.sh holdfast vip-agent holdfast-compare
-# Debian 13's kernel panics when a process is killed while it forks.
-kernel=$(scripts/guest-kernel.sh debian-sid)
+kernel=$(scripts/guest-kernel.sh "debian-$suite")
 # Each page of a guest is a mapping of its own.
 ((maps >= 4000000)) || sysctl --quiet --write vm.max_map_count=4000000
 cd tests

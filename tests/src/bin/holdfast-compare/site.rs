@@ -14,7 +14,7 @@ use crate::observer::Observer;
 
 /// More calls would saturate the one processor of a guest.
 pub(crate) const CALLS: usize = 5;
-const START_LIMIT: Duration = Duration::from_secs(300);
+const START_LIMIT: Duration = Duration::from_secs(600);
 /// A phone repeats its request every 100 ms for this long, and then dials again.
 const DIAL_LIMIT: Duration = Duration::from_secs(3);
 const AUDIO_LIMIT: Duration = Duration::from_secs(1);

@@ -2,7 +2,8 @@
 # The contender Holdfast. Usage: holdfast.sh STEP [ARGUMENT...]; contender.rs describes the steps.
 set -euo pipefail
 
-# Multiplies the interval and the timeout of each unit's probe, and adds them where the defaults would apply.
+# Multiplies the interval and the timeout of each unit's probe, and adds them where the defaults would apply. It also multiplies
+# the start timeouts that the profile sets, because the quick build needs three minutes to create the database in a guest.
 lengthen_probes() {
     awk -v factor="$1" '
         function add_defaults() {
@@ -13,6 +14,7 @@ lengthen_probes() {
         /^\[/ { add_defaults() }
         /^health_(command|sip) / { has_probe = 1 }
         /^health_(every|timeout)_ms / { has[$1] = 1; $3 *= factor }
+        /^start_timeout_ms / { $3 *= factor }
         { print }
         END { add_defaults() }'
 }
